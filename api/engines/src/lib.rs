@@ -13,7 +13,6 @@
 )]
 
 mod cubbyhole;
-pub mod identity;
 mod kv_v1;
 mod kv_v2;
 mod rabbitmq;
@@ -23,8 +22,9 @@ mod transit;
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use jiff::Timestamp;
 use strongroom_kit::{Endpoints, Failure, Unsupported, table::is_name};
+
+pub use strongroom_identity as identity;
 
 pub use self::kv_v2::{KV_INTERNAL, KV_METADATA, kv_upgrade};
 
@@ -40,7 +40,6 @@ pub mod import {
 static KV_V1: LazyLock<Endpoints> = LazyLock::new(kv_v1::endpoints);
 static KV_V2: LazyLock<Endpoints> = LazyLock::new(kv_v2::endpoints);
 static CUBBYHOLE: LazyLock<Endpoints> = LazyLock::new(cubbyhole::endpoints);
-static IDENTITY: LazyLock<Endpoints> = LazyLock::new(identity::endpoints);
 static RABBITMQ: LazyLock<Endpoints> = LazyLock::new(rabbitmq::endpoints);
 static SSH: LazyLock<Endpoints> = LazyLock::new(ssh::endpoints);
 static TOTP: LazyLock<Endpoints> = LazyLock::new(totp::endpoints);
@@ -60,7 +59,7 @@ pub fn table(kind: &str, options: Option<&BTreeMap<String, String>>) -> Option<&
         "kv" | "generic" if version.is_some_and(|version| version == "2") => Some(&KV_V2),
         "kv" | "generic" => Some(&KV_V1),
         "cubbyhole" => Some(&CUBBYHOLE),
-        "identity" => Some(&IDENTITY),
+        "identity" => Some(&identity::TABLE),
         "rabbitmq" => Some(&RABBITMQ),
         "ssh" => Some(&SSH),
         "totp" => Some(&TOTP),
@@ -83,15 +82,6 @@ pub fn kinds() -> [(&'static str, &'static Endpoints); 8] {
         ("pki", &PKI),
         ("rabbitmq", &RABBITMQ),
     ]
-}
-
-/// RFC 3339; empty for what lies after the year 9999.
-fn time(ms: u64) -> String {
-    let time = i64::try_from(ms).map(Timestamp::from_millisecond);
-    let Ok(Ok(time)) = time else {
-        return String::new();
-    };
-    time.to_string()
 }
 
 /// For names in paths that may hold an `@` too: Vault's "generic name with at".

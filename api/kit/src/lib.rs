@@ -34,6 +34,7 @@ pub mod fips;
 pub mod glob;
 pub mod hcl;
 pub mod lease;
+pub mod lockout;
 pub mod made;
 pub mod managed;
 pub mod memory;

@@ -81,6 +81,14 @@ pub fn base62(len: usize) -> Result<Zeroizing<String>, RandomError> {
     Ok(text)
 }
 
+/// An HMAC of `text` as a UUID, which keeps 122 bits of it. Spaces around `text` do not count, as in Vault.
+pub fn hmac_uuid(key: &str, text: &str) -> Result<String, Failure> {
+    let hash = crate::crypto::HmacSha256::new(key.as_bytes()).sign(&[text.trim().as_bytes()]);
+    let half = hash.first_chunk();
+    let half = half.ok_or_else(|| Failure::Internal("a hash is too short".to_owned()))?;
+    Ok(uuid_of(*half))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

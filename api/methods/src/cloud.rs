@@ -24,7 +24,6 @@ use crate::{
     named, policies_as_text, require, texts,
 };
 
-pub(crate) mod access_token;
 pub(crate) mod api;
 #[cfg(test)]
 pub(crate) mod tests;

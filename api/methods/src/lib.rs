@@ -13,9 +13,7 @@
 
 use std::{collections::BTreeSet, sync::LazyLock};
 
-use strongroom_kit::{
-    Endpoints, Failure, case::Case as _, crypto::HmacSha256, fields::Texts, made,
-};
+use strongroom_kit::{Endpoints, Failure, case::Case as _, fields::Texts};
 
 /// For settings whose `token_*` fields had other names once: see [`Change::renamed`](strongroom_kit::Change::renamed).
 macro_rules! renamed {
@@ -38,7 +36,6 @@ mod jose;
 mod jwt;
 mod kubernetes;
 mod ldap;
-pub mod lockout;
 mod named;
 mod response;
 mod strict;
@@ -46,9 +43,11 @@ mod strict;
 mod tests;
 mod userpass;
 
-pub use aws::{credentials as aws_credentials, partition as aws_partition, sigv4};
-pub use azure::credentials as azure_credentials;
-pub use gcp::credentials as google_credentials;
+pub use strongroom_cloud::{
+    aws::{credentials as aws_credentials, partition as aws_partition, sigv4},
+    azure as azure_credentials, google as google_credentials,
+};
+pub use strongroom_kit::lockout;
 
 static TABLES: LazyLock<[Endpoints; 11]> = LazyLock::new(|| {
     [
@@ -95,14 +94,6 @@ fn texts<const N: usize>(pairs: [(&str, &str); N]) -> Texts {
     pairs
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .into()
-}
-
-/// An HMAC of `text` as a UUID, which keeps 122 bits of it. Spaces around `text` do not count, as in Vault.
-fn hmac(key: &str, text: &str) -> Result<String, Failure> {
-    let hash = HmacSha256::new(key.as_bytes()).sign(&[text.trim().as_bytes()]);
-    let half = hash.first_chunk();
-    let half = half.ok_or_else(|| Failure::Internal("a hash is too short".to_owned()))?;
-    Ok(made::uuid_of(*half))
 }
 
 /// A 400 that says `otherwise`, unless it holds.

@@ -25,7 +25,6 @@ mod identity_growth;
 mod import;
 mod invalid_token;
 mod large;
-mod layers;
 mod leases;
 mod level_1;
 mod limits;

@@ -10,7 +10,7 @@ use crate::harness::{RECORD_VARIABLE, Request, Server};
 
 const RECORDING: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
-    "/tests/oracle/recordings/endpoints.txt"
+    "/../tests/oracle/recordings/endpoints.txt"
 );
 
 /// `sudo METHOD PATH` for each operation with `x-vault-sudo`, with all our mount types enabled.

@@ -23,7 +23,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_jepsen_tests::{
+use crate::{
     Client, Cluster, Options,
     haproxy::Haproxy,
     network::Network,

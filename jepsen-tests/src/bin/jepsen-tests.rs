@@ -3,7 +3,8 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Parser;
-use strongroom_jepsen_tests::{dr, operator, run, suite};
+
+use crate::{dr, operator, run, suite};
 
 /// Breaks a real cluster while clients use it, and checks what they saw.
 ///

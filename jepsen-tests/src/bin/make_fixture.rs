@@ -7,7 +7,8 @@ use std::{
 };
 
 use clap::{Parser, ValueEnum};
-use strongroom_jepsen_tests::{fixture, machine, run};
+
+use crate::{fixture, machine, run};
 
 /// Writes an archive of stored data for later versions to open.
 #[derive(Parser)]

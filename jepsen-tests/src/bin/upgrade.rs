@@ -7,7 +7,8 @@
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use strongroom_jepsen_tests::{
+
+use crate::{
     run,
     upgrade::{self, Plan},
 };

@@ -38,7 +38,7 @@ impl Fixture {
         let dir = cluster.dir().join("fixture");
         fs::create_dir(&dir).unwrap();
         let archive = Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap())
-            .join(format!("tests/fixtures/format-0/{name}.tar.gz"));
+            .join(format!("../tests/fixtures/format-0/{name}.tar.gz"));
         let mut tar = Command::new(program("tar", "tar"));
         let tar = tar.arg("-xzf").arg(archive).arg("-C").arg(&dir);
         assert!(tar.status().unwrap().success());

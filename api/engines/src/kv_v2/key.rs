@@ -8,13 +8,13 @@ use std::{collections::VecDeque, sync::Arc};
 use prost::Message;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strongroom_identity::time::rfc3339 as time;
 use strongroom_kit::{Cx, Failure, Kept, Seconds, Storable, Text, Write, answer, fields::Texts};
 
 use super::{
     Config, WRAPPED, is_secret,
     versions::{self, Version, VersionsProto},
 };
-use crate::time;
 
 /// Versions kept if nobody says how many.
 const MAX_VERSIONS: u64 = 10;

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fmt::Write as _, mem, time::Duration};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use strongroom_identity::time::rfc3339 as time;
 use strongroom_kit::{
     Answer, Cx, Data, Failure, Keys, Operation, Page, Seconds, duration, fields::Texts,
 };
@@ -15,7 +16,6 @@ use super::{
     is_secret,
     key::Settings,
 };
-use crate::time;
 
 /// Secrets that a detailed listing shows at once: each takes a read.
 const MAX_DETAILED: usize = 10_000;

@@ -4,20 +4,19 @@
 //! - Keys lie behind the HSM's layer, whatever the mount was made with.
 //! - A code is right once.
 
-pub(crate) mod codes;
 #[cfg(test)]
 mod tests;
 
 use percent_encoding::percent_decode_str;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strongroom_identity::totp::{Algorithm, Manner};
 use strongroom_kit::{
     Answer, Cx, Data, Endpoint, Endpoints, Failure, Kept, Seconds, Secret, Unsupported, delete,
     encoding, fips, list, made, names, read, write,
 };
 
 use crate::check_name_with_at as check_name;
-use codes::{Algorithm, Manner};
 
 const OF_RESPONSE: &str = "it is a field of the response to a read";
 const VALIDATE: &[Unsupported] = &[

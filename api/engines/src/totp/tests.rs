@@ -1,7 +1,6 @@
 use serde_json::{Value, json};
+use strongroom_identity::totp as codes;
 use strongroom_kit::{Failure, Operation, testing::TestMount};
-
-use super::codes;
 
 #[test]
 fn a_code_is_right_once() {

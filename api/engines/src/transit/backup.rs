@@ -20,6 +20,7 @@ use rsa::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Number;
+use strongroom_identity::time::rfc3339 as time;
 use strongroom_kit::{
     Cx, Data, Failure, Feature, Seconds, Secret, answer, aside::each, pem, table::is_name,
 };
@@ -31,7 +32,6 @@ use super::{
     material::{Bytes, Derivation, HMAC_SIZES, Material, failed},
     ring::{Key, Ring, Version, encoded},
 };
-use crate::time;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use strongroom_identity::time::rfc3339 as time;
 use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Seconds, managed::Reference};
 
 use super::{
@@ -14,7 +15,6 @@ use super::{
     material::{Derivation, HMAC_SIZES},
     ring::{Cache, Key, Ring, Settings},
 };
-use crate::time;
 
 const HOUR: Seconds = Seconds(3600);
 

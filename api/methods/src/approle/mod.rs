@@ -16,13 +16,15 @@ use strongroom_kit::{
     case::Case as _,
     delete,
     fields::{from_json, json},
-    list, made, names, read,
+    list,
+    made::{self, hmac_uuid as hmac},
+    names, read,
     settings::{UNSUPPORTED, normalize_policies},
     store::warning,
     with_token_settings, write,
 };
 
-use crate::{hmac, strict};
+use crate::strict;
 
 mod expiry;
 pub mod import;

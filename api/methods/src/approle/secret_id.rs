@@ -12,12 +12,14 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Data, Failure, Kept, Keys, Name, Seconds, Secret, addresses, fields::Texts, made,
-    page::Page, table::is_name,
+    Cx, Data, Failure, Kept, Keys, Name, Seconds, Secret, addresses,
+    fields::Texts,
+    made::{self, hmac_uuid as hmac},
+    page::Page,
+    table::is_name,
 };
 
 use super::{Role, expiry, need};
-use crate::hmac;
 
 /// What a secret id may do.
 #[derive(Clone, Serialize, Deserialize)]

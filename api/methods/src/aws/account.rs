@@ -5,16 +5,20 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strongroom_cloud::{
+    aws::{
+        arn::Arn,
+        credentials::Credentials,
+        partition::{self, COMMERCIAL, Partition},
+        sigv4::is_transient,
+        xml,
+    },
+    source::CredentialsError,
+};
 use strongroom_kit::{Change, Cx, Failure, Kept, Text, table::is_name};
 use url::form_urlencoded::Serializer;
 
-use super::{
-    Arn, Client,
-    credentials::{Credentials, CredentialsError},
-    partition::{self, COMMERCIAL, Partition},
-    sigv4::is_transient,
-    xml,
-};
+use super::Client;
 use crate::require;
 
 /// The IAM role that the server assumes for calls about another AWS account.

@@ -3,10 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use strongroom_cloud::aws::sigv4::RETRY;
 use strongroom_kit::{Answer, Change, Cx, Failure, Kept, Secret, remote::Retry, store::warning};
 use url::Url;
 
-use super::sigv4::RETRY;
 use crate::{
     cloud::{self, Metadata},
     require,

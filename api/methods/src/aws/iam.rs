@@ -2,18 +2,18 @@
 
 use std::{sync::LazyLock, time::Duration};
 
+use strongroom_cloud::aws::{
+    arn::Arn,
+    partition::{COMMERCIAL, Partition},
+    xml,
+};
 use strongroom_kit::{
     Cx, Secret,
     crypto::Sha256,
     memory::{Ages, Memory},
 };
 
-use super::{
-    Arn,
-    account::{Account, Api, LookupError},
-    partition::{COMMERCIAL, Partition},
-    xml,
-};
+use super::account::{Account, Api, LookupError};
 
 /// The path of a role never changes while it has the same unique ID.
 const PATH_AGES: Ages = Ages {

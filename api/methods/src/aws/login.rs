@@ -3,10 +3,11 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
+use strongroom_cloud::aws::arn::Arn;
 use strongroom_kit::{Alias, Cx, Failure, Grant, Secret, TokenSettings, record};
 
 use super::{
-    Arn, Client, Identity,
+    Client, Identity,
     account::Account,
     ec2::{self, InstanceRef},
     iam,

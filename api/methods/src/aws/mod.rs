@@ -8,6 +8,7 @@
 //! - What IAM says of a name counts only for the account that it is said of (`iam.rs`; CVE-2025-11621).
 //! - A role has bounds on instances only if every login with it verifies an instance (`role.rs`).
 
+use strongroom_cloud::aws::arn::Arn;
 use strongroom_kit::{
     Endpoints, Feature::VaultSettings, Unsupported, Where::Leader, delete, exists, list, names,
     read, remove, show, show_or_default, write,
@@ -15,7 +16,6 @@ use strongroom_kit::{
 
 use self::{
     account::StsRole,
-    arn::Arn,
     config::{Client, Identity},
     ec2::{
         access_list::{self, KnownInstance},
@@ -29,19 +29,14 @@ use self::{
 use crate::{cloud, named};
 
 mod account;
-mod arn;
 mod config;
-pub mod credentials;
 pub(crate) mod ec2;
 mod iam;
 mod login;
-pub mod partition;
 mod role;
-pub mod sigv4;
 mod sts;
 #[cfg(test)]
 mod tests;
-mod xml;
 
 pub use self::{
     ec2::{

@@ -5,16 +5,16 @@ use std::mem;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+use strongroom_cloud::aws::{arn::Arn, partition};
 use strongroom_kit::{
     Answer, Change, Cx, Failure, Feature, Fields, Kept, Seconds, Secret, TokenSettings,
     case::Case as _, made, with_token_settings,
 };
 
 use super::{
-    Arn,
     account::{Account, LookupError},
     ec2::role_tag,
-    iam, partition,
+    iam,
 };
 use crate::{
     cloud::{self, Bounds},

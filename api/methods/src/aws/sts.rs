@@ -7,16 +7,17 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
+use strongroom_cloud::aws::sigv4::FORM;
+use strongroom_cloud::aws::{partition::is_sts, sigv4::is_transient, xml};
 use strongroom_kit::{
     Failure, Fields, Text, encoding,
     remote::{Call, Trust},
 };
 use url::Url;
 
-use super::{Client, login::Login, partition::is_sts, sigv4::is_transient, xml};
+use super::{Client, login::Login};
 use crate::require;
 
-pub(super) const FORM: &str = "application/x-www-form-urlencoded";
 const GLOBAL: &str = "sts.amazonaws.com";
 const SERVER_ID: &str = "x-vault-aws-iam-server-id";
 const BODIES: [&[u8]; 2] = [

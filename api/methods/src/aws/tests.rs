@@ -7,6 +7,7 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
+use strongroom_cloud::aws::arn::Arn;
 use strongroom_kit::{
     Cx, Failure, Fields, Mounts,
     Operation::Write,
@@ -14,7 +15,7 @@ use strongroom_kit::{
     testing::{Said, StandIn, TestMount},
 };
 
-use super::{Arn, account::Account, iam};
+use super::{account::Account, iam};
 use crate::cloud::tests::{mount, read, write};
 
 const ROLE: &str = "arn:aws:iam::1:role/team/shop";

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use strongroom_cloud::azure::{AccessToken, Client, Cloud, Credentials, CredentialsError};
 use strongroom_kit::{Cx, Failure, Kept, Secret, remote::Retry};
 
-use super::{
-    Settings,
-    credentials::{AccessToken, Client, Cloud, Credentials, CredentialsError},
-};
+use super::Settings;
 use crate::cloud::{
     self,
     api::{Api, TokenSource, credentials_failure},

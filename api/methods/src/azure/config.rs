@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use strongroom_cloud::azure::Cloud;
 use strongroom_kit::{
     Answer, Change, Cx, Failure, Feature, Kept, Seconds, Secret,
     remote::{Retry, is_loopback},
@@ -10,7 +11,7 @@ use strongroom_kit::{
 };
 use url::Url;
 
-use super::{client::StoredSecret, credentials::Cloud};
+use super::client::StoredSecret;
 use crate::{cloud, require};
 
 /// Vault's defaults.

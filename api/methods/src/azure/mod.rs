@@ -15,7 +15,6 @@ use crate::{cloud, named};
 
 mod client;
 mod config;
-pub mod credentials;
 mod login;
 mod lookup;
 mod resource_id;

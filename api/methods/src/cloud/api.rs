@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use strongroom_cloud::{
+    access_token::{AccessToken, error_codes},
+    source::CredentialsError,
+};
 use strongroom_kit::{
     Failure,
     remote::{Call, Response, Retry, Trust, is_loopback},
 };
 use url::Url;
-
-use super::access_token::{AccessToken, error_codes};
-use crate::aws_credentials::CredentialsError;
 
 /// Bytes.
 const MAX_RESPONSE: usize = 4 << 20;

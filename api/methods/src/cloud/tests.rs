@@ -1,8 +1,10 @@
 //! The fields of the cloud methods and GitHub, and logins against servers on loopback. `aws` has its logins beside it.
 
+#[path = "../../../cloud/src/testing.rs"]
+mod mocks;
+
 use std::{
     cell::RefCell,
-    collections::BTreeMap,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
@@ -11,50 +13,26 @@ use strongroom_kit::{
     Answer, Failure,
     Operation::{Read, Write},
     Rows as _,
-    testing::{Asked, Said, StandIn, TestMount},
+    testing::{Said, StandIn, TestMount},
 };
 
+pub(crate) use self::mocks::{NOW, key_file, parameter, token_services};
 use crate::{jose::signer::Signer, table};
 
-pub(crate) const NOW: u64 = 1_700_000_000;
+type Lookup = dyn Fn(&str) -> Option<String>;
 
 thread_local! {
-    static ENVIRONMENT: RefCell<Option<BTreeMap<String, String>>> = const { RefCell::new(None) };
-}
-
-fn owned(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
-    pairs
-        .iter()
-        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
-        .collect()
-}
-
-/// An environment with only these variables.
-pub(crate) fn variables(pairs: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> + Sync + use<> {
-    let all = owned(pairs);
-    move |name| all.get(name).cloned()
+    static ENVIRONMENT: RefCell<Option<Box<Lookup>>> = const { RefCell::new(None) };
 }
 
 /// What the handlers of this test see as the environment of the process.
 pub(crate) fn set_environment(pairs: &[(&str, &str)]) {
-    ENVIRONMENT.set(Some(owned(pairs)));
+    ENVIRONMENT.set(Some(Box::new(mocks::variables(pairs))));
 }
 
 pub(crate) fn environment(name: &str) -> Option<String> {
     let unset = "call set_environment first, or a metadata address would be dialed";
-    ENVIRONMENT.with_borrow(|all| all.as_ref().expect(unset).get(name).cloned())
-}
-
-/// From the query, or else from the form in the body.
-pub(crate) fn parameter(request: &Asked, name: &str) -> String {
-    let form = request
-        .line
-        .split_once('?')
-        .map_or(request.body.as_str(), |(_, query)| query);
-    let found = url::form_urlencoded::parse(form.as_bytes()).find(|(key, _)| key == name);
-    found
-        .map(|(_, value)| value.into_owned())
-        .unwrap_or_default()
+    ENVIRONMENT.with_borrow(|all| all.as_ref().expect(unset)(name))
 }
 
 pub(crate) fn mount(kind: &str) -> TestMount<'static> {

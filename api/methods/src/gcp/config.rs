@@ -3,12 +3,12 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use strongroom_cloud::google::Credentials;
 use strongroom_kit::{
     Answer, Change, Cx, Failure, Fields, Kept, Secret, Unsupported,
     fields::{self, Texts},
 };
 
-use super::credentials::Credentials;
 use crate::{
     cloud::{self, Metadata},
     require,

@@ -4,14 +4,12 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::json;
+use strongroom_cloud::google::{
+    AccessToken, CLOUD_PLATFORM, Credentials, CredentialsError, DOMAIN,
+};
 use strongroom_kit::{Cx, Failure, fields::Texts, remote::Retry};
 
-use super::{
-    Role, Settings,
-    config::StoredKey,
-    credentials::{AccessToken, CLOUD_PLATFORM, Credentials, CredentialsError, DOMAIN},
-    login::Workload,
-};
+use super::{Role, Settings, config::StoredKey, login::Workload};
 use crate::{
     cloud::{
         self,

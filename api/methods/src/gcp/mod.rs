@@ -14,7 +14,6 @@ use self::{config::Settings, role::Role};
 use crate::{cloud, named};
 
 mod config;
-pub mod credentials;
 mod login;
 mod lookup;
 mod role;

@@ -9,9 +9,8 @@ use strongroom_kit::{
     testing::{Asked, Said, StandIn, TestMount},
 };
 
-use super::credentials::tests::{key_file, token_services};
 use crate::{
-    cloud::tests::{NOW, mount, parameter, read, set_environment, write},
+    cloud::tests::{NOW, key_file, mount, parameter, read, set_environment, token_services, write},
     jose::signer::Signer,
 };
 

@@ -115,7 +115,7 @@ impl StateKey {
     }
 
     fn derived(&self, purpose: &str, from: &str) -> Result<String, Failure> {
-        crate::hmac(self.0.reveal(), &[purpose, " ", from].concat())
+        strongroom_kit::made::hmac_uuid(self.0.reveal(), &[purpose, " ", from].concat())
     }
 }
 

@@ -6,7 +6,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_kit::{
-    Alias, Cx, Failure, Grant, Kept, Renewed, Secret, addresses, case::Case as _, crypto::Sha256,
+    Alias, Cx, Failure, Grant, Kept, Renewed, Secret, addresses,
+    case::Case as _,
+    crypto::Sha256,
+    lockout::{self, Attempt},
 };
 
 use super::{
@@ -17,11 +20,7 @@ use super::{
     message::Entry,
     rotation,
 };
-use crate::{
-    are_same_policies,
-    lockout::{self, Attempt},
-    policies_as_text, require, texts,
-};
+use crate::{are_same_policies, policies_as_text, require, texts};
 
 const WRONG: &str = "ldap operation failed: failed to bind as user";
 /// Bytes. A directory may hang up on a large bind, which would show that the user exists.

@@ -12,17 +12,15 @@ use strongroom_kit::{
     case::Case as _,
     delete, encoding,
     fields::Texts,
-    list, names, read,
+    list,
+    lockout::{self, Attempt},
+    names, read,
     settings::{UNSUPPORTED, normalize_policies},
     with_token_settings, write,
 };
 
 use self::password::{Turn, is_any_bcrypt, is_bcrypt, is_too_costly};
-use crate::{
-    are_same_policies,
-    lockout::{self, Attempt},
-    policies_as_text,
-};
+use crate::{are_same_policies, policies_as_text};
 
 mod password;
 #[cfg(test)]

@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 use strongroom_kit::{
     Failure, Grant, Lockout,
     Operation::{self, Delete, List, Read, Write},
-    Seconds, Transaction, Who,
+    Seconds, Transaction, Who, lockout,
     testing::TestMount,
 };
 
-use crate::{lockout, table};
+use crate::table;
 
 /// Of `U*U`, from bcrypt's test vectors.
 const BCRYPT: &str = "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";

@@ -8,7 +8,7 @@ const HEADING: &str = "## Stricter access control";
 pub(crate) fn listed() -> BTreeSet<String> {
     let path = concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/../docs/reference/compatibility.md"
+        "/../../docs/reference/compatibility.md"
     );
     parse(&std::fs::read_to_string(path).unwrap())
 }

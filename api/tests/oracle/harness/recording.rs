@@ -19,7 +19,7 @@ impl Recording {
         // The order of keys would otherwise depend on a feature of serde_json.
         json.sort_all_objects();
         let digest = hex::encode(Sha256::digest(json.to_string()));
-        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/oracle/recordings");
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/oracle/recordings");
         Self {
             path: PathBuf::from(folder).join(format!("{name}.txt")),
             header: format!("# Vault {VERSION}, {} cases, sha256 {digest}", cases.len()),

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 
 use prost::Message as _;
-use strongroom_engines::identity::import;
+use strongroom_identity::import;
 
 use super::{
     Restrictions, alias, alias_key, buckets,

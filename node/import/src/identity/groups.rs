@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use prost::Message as _;
-use strongroom_engines::identity::import;
+use strongroom_identity::import;
 use strongroom_kit::case::Case as _;
 
 use super::{

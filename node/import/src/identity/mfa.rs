@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 
 use prost::Message as _;
-use strongroom_engines::identity::import;
+use strongroom_identity::import;
 use strongroom_kit::{Secret, table::is_name};
 
 use super::{

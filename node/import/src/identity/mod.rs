@@ -14,7 +14,7 @@ mod tests;
 
 use std::collections::HashSet;
 
-use strongroom_engines::identity::import;
+use strongroom_identity::import;
 use strongroom_kit::{Cx, Failure, Transaction, case::Case as _};
 
 use self::{entities::Entities, groups::Groups};

@@ -3,7 +3,7 @@
 //! Invariant: the built-in `default` key and provider allow all clients, so one that cannot be converted is replaced by one that allows none.
 
 use serde::Deserialize;
-use strongroom_engines::identity::import::{self, Jwk};
+use strongroom_identity::import::{self, Jwk};
 use strongroom_kit::{Cx, Secret};
 
 use super::store;

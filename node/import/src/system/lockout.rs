@@ -1,7 +1,6 @@
 //! Users who are locked out after failed logins. Each record has the time of the last one, in seconds.
 
-use strongroom_kit::Cx;
-use strongroom_methods::lockout;
+use strongroom_kit::{Cx, lockout};
 
 use super::outside;
 use crate::{

@@ -1,13 +1,13 @@
 //! Asks EC2 about an instance, and compares it with a role's bounds.
 
+use strongroom_cloud::aws::{partition, xml};
 use strongroom_kit::{Cx, Failure, fields::Texts, table::is_name};
 
 use crate::{
     aws::{
         account::{Account, Api, LookupError},
-        iam, partition,
+        iam,
         role::Role,
-        xml,
     },
     require, texts,
 };

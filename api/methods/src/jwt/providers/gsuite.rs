@@ -5,15 +5,13 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
+use strongroom_cloud::google::{AccessToken, Credentials, CredentialsError, DOMAIN, Impersonation};
 use strongroom_kit::{Cx, Failure, encoding, remote::Retry};
 
 use super::{Options, claims, parse_response, role};
-use crate::{
-    cloud::{
-        self,
-        api::{Api, TokenSource, credentials_failure, may_receive_server_token},
-    },
-    google_credentials::{AccessToken, Credentials, CredentialsError, DOMAIN, Impersonation},
+use crate::cloud::{
+    self,
+    api::{Api, TokenSource, credentials_failure, may_receive_server_token},
 };
 
 const API: &str = "the Google Workspace Directory API";

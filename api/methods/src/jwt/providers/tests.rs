@@ -10,8 +10,7 @@ use strongroom_kit::{
 };
 
 use crate::{
-    cloud::tests::set_environment,
-    google_credentials::tests::token_services,
+    cloud::tests::{set_environment, token_services},
     jose::{Token, key_of_pem, signer::Signer},
     table,
 };

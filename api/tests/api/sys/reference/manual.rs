@@ -90,7 +90,7 @@ fn endpoints(part: &Part) -> String {
 
 fn file(part: &Part) -> PathBuf {
     let name = part.path.trim_end_matches('/').replace('/', "-");
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("../docs/reference/api/{name}.md"))
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("../../docs/reference/api/{name}.md"))
 }
 
 #[test]

@@ -1,0 +1,266 @@
+//! OAuth 2.0 access tokens of the server itself: requests to token endpoints, and the cache that Google's and Azure's credentials share.
+//!
+//! Invariants
+//! - A token is cached under a hash of everything that obtained it, secrets included. Only a caller with the same credentials gets it.
+//! - No error holds a key, a token, or free text of a response.
+
+use std::{
+    io,
+    sync::{Arc, LazyLock, OnceLock},
+    time::{Duration, Instant},
+};
+
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::Value;
+use strongroom_kit::{
+    Secret,
+    crypto::Sha256,
+    encoding,
+    memory::{Ages, Memory},
+    remote::{Call, Retry, Trust},
+};
+use tokio::io::AsyncReadExt as _;
+use url::form_urlencoded::Serializer;
+use zeroize::Zeroizing;
+
+use crate::source::CredentialsError::{self, Misconfigured, Unavailable};
+
+/// Of a credential file or a token endpoint's response, in bytes.
+const MAX_SIZE: usize = 64 << 10;
+/// A token is replaced this long before it expires, or after half of its lifetime if that is later.
+const EARLY_REFRESH: Duration = Duration::from_secs(5 * 60);
+/// A token is not used when it has less time left.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(15);
+/// Seconds, for a response that states no lifetime.
+const DEFAULT_LIFETIME: u64 = 5 * 60;
+/// Outside a cloud, every attempt to reach its metadata service waits for the connection timeout.
+const METADATA_RETRY: Retry = Retry {
+    max_retries: 1,
+    ..Retry::DEFAULT
+};
+
+static TOKENS: LazyLock<Memory<AccessToken, CredentialsError>> =
+    LazyLock::new(|| Memory::new(1_000));
+
+/// A bearer token for a cloud's API.
+#[derive(Debug)]
+pub struct AccessToken {
+    secret: Secret,
+    lifetime: Duration,
+    invalidated: OnceLock<Instant>,
+}
+
+impl AccessToken {
+    pub fn new(secret: Secret, seconds: u64) -> Self {
+        Self {
+            secret,
+            lifetime: Duration::from_secs(seconds),
+            invalidated: OnceLock::new(),
+        }
+    }
+
+    /// The token.
+    #[must_use]
+    pub fn reveal(&self) -> &str {
+        self.secret.reveal()
+    }
+
+    /// Makes the next caller fetch a new token. Call it after a 401.
+    pub fn invalidate(&self) {
+        self.invalidated.get_or_init(Instant::now);
+    }
+
+    fn ages(&self) -> Ages {
+        if let Some(invalidated) = self.invalidated.get() {
+            // Only a token that was fetched since.
+            let age = invalidated.elapsed();
+            return Ages {
+                fresh: age,
+                usable: age,
+            };
+        }
+        let usable = self.lifetime.saturating_sub(EXPIRY_MARGIN);
+        let fresh = self.lifetime.saturating_sub(EARLY_REFRESH);
+        Ages {
+            fresh: fresh.max(self.lifetime / 2).min(usable),
+            usable,
+        }
+    }
+}
+
+/// Identifies `parts` without revealing them.
+pub(crate) fn fingerprint(parts: &[&str]) -> String {
+    let mut hash = Sha256::new();
+    for part in parts {
+        hash.update(Sha256::digest(part));
+    }
+    hex::encode(hash.finalize())
+}
+
+/// The token that is cached for `key`, or else that of `fetch`. If an early refresh fails, the old token is used until it expires.
+pub(crate) async fn cached(
+    key: &[&str],
+    fetch: impl Future<Output = Result<AccessToken, CredentialsError>>,
+) -> Result<Arc<AccessToken>, CredentialsError> {
+    let up_to = |age| Ages {
+        fresh: age,
+        usable: age,
+    };
+    let key = fingerprint(key);
+    let known = TOKENS.known(&key, up_to(Duration::MAX));
+    // Without one, callers share the token that the first of them fetches.
+    let ages = known.map_or(up_to(EXPIRY_MARGIN), |token| token.ages());
+    TOKENS.get(&key, ages, fetch).await
+}
+
+/// RFC 6749, section 5.1. Azure's managed identity endpoints send numbers as strings, and some send only `expires_on`.
+#[derive(Deserialize)]
+struct TokenResponse {
+    access_token: Secret,
+    #[serde(default)]
+    expires_in: Value,
+    #[serde(default)]
+    expires_on: Value,
+}
+
+impl TokenResponse {
+    fn token(self, now: u64) -> AccessToken {
+        let number = |value: &Value| value.as_u64().or_else(|| value.as_str()?.parse().ok());
+        let left = number(&self.expires_on).map(|expiry| expiry.saturating_sub(now));
+        let seconds = left.into_iter().chain(number(&self.expires_in)).min();
+        AccessToken::new(self.access_token, seconds.unwrap_or(DEFAULT_LIFETIME))
+    }
+}
+
+/// Posts a grant to the token endpoint at `url`, which errors call `source`. Empty fields are omitted.
+pub(crate) async fn from_grant(
+    source: &str,
+    url: &str,
+    fields: &[(&str, &str)],
+    now: u64,
+) -> Result<AccessToken, CredentialsError> {
+    let fields = fields.iter().filter(|(_, value)| !value.is_empty());
+    let form = Serializer::new(String::new()).extend_pairs(fields).finish();
+    let (trust, content_type) = (Trust::default(), "application/x-www-form-urlencoded");
+    let call = Call::post(url, &trust, content_type, form.into_bytes().into());
+    let response: TokenResponse = send(source, call.retrying(Retry::DEFAULT)).await?;
+    Ok(response.token(now))
+}
+
+/// Gets a token from a metadata service, never through a proxy.
+pub(crate) async fn from_metadata(
+    source: &str,
+    url: &str,
+    (header, value): (&str, &str),
+    now: u64,
+) -> Result<AccessToken, CredentialsError> {
+    let trust = Trust::default();
+    let call = Call::get(url, &trust).with(header, value).direct();
+    let response: TokenResponse = send(source, call.retrying(METADATA_RETRY)).await?;
+    Ok(response.token(now))
+}
+
+/// The JSON response of a service that issues credentials.
+pub(crate) async fn send<T: DeserializeOwned>(
+    source: &str,
+    call: Call<'_>,
+) -> Result<T, CredentialsError> {
+    let response = Box::pin(call.at_most(MAX_SIZE).send()).await;
+    let response = response.map_err(|error| Unavailable(format!("{source}: {error}")))?;
+    if response.is_success() {
+        let malformed = |_| Unavailable(format!("{source}: malformed response"));
+        return serde_json::from_slice(&response.body).map_err(malformed);
+    }
+    let why = format!(
+        "{source}: status {}{}",
+        response.status,
+        error_codes(&response.body)
+    );
+    Err(if response.is_transient() {
+        Unavailable(why)
+    } else {
+        Misconfigured(why)
+    })
+}
+
+/// The codes in an error response of Google or Azure, each after a comma. Descriptions are left out, because they can quote the request.
+pub fn error_codes(body: &[u8]) -> String {
+    let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    let is_code = |code: &&str| {
+        code.len() <= 64
+            && code
+                .bytes()
+                .all(|byte| byte.is_ascii_alphabetic() || byte == b'_')
+    };
+    let names = ["/error", "/error/code", "/error/status"].into_iter();
+    let names = names.filter_map(|pointer| body.pointer(pointer)?.as_str());
+    let entra = body.pointer("/error_codes/0").and_then(Value::as_u64);
+    names
+        .filter(is_code)
+        .map(|code| format!(", {code}"))
+        .chain(entra.map(|number| format!(", AADSTS{number}")))
+        .collect()
+}
+
+/// A credential or token file, without surrounding white space.
+pub(crate) async fn read_file(path: &str) -> Result<Secret, CredentialsError> {
+    let read = async {
+        // Opening a pipe would block.
+        if !tokio::fs::metadata(path).await?.is_file() {
+            return Err(io::Error::other("not a regular file"));
+        }
+        let mut text = Zeroizing::new(String::with_capacity(MAX_SIZE));
+        let file = tokio::fs::File::open(path).await?;
+        file.take(MAX_SIZE as u64).read_to_string(&mut text).await?;
+        Ok(encoding::trimmed(&text).to_owned().into())
+    };
+    // What is meant as a path can be a key that was pasted in another encoding.
+    let name = if path.len() <= 255 { path } else { "a file" };
+    read.await
+        .map_err(|error| Misconfigured(format!("reading {name} failed: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_token_is_refreshed_before_it_expires() {
+        for (mut response, fresh, usable) in [
+            (json!({"expires_in": 3600}), 3300, 3585),
+            (
+                json!({"expires_in": "86400", "expires_on": "1120"}),
+                60,
+                105,
+            ),
+            (json!({"expires_on": 900}), 0, 0),
+            (json!({}), 150, 285),
+        ] {
+            response["access_token"] = json!("t");
+            let response: TokenResponse = serde_json::from_value(response).unwrap();
+            let ages = response.token(1000).ages();
+            assert_eq!(
+                (ages.fresh.as_secs(), ages.usable.as_secs()),
+                (fresh, usable)
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_token_is_cached_until_it_expires_or_is_invalidated() {
+        let get = async |key: &str, text: &str, seconds| {
+            let token = AccessToken::new(text.to_owned().into(), seconds);
+            cached(&["test", key], async { Ok(token) }).await.unwrap()
+        };
+        assert_eq!(get("a", "expired", 0).await.reveal(), "expired");
+        let first = get("a", "first", 3600).await;
+        assert_eq!(get("a", "second", 3600).await.reveal(), "first");
+        assert_eq!(get("b", "other", 3600).await.reveal(), "other");
+        first.invalidate();
+        assert_eq!(get("a", "third", 3600).await.reveal(), "third");
+        first.invalidate();
+        assert_eq!(get("a", "fourth", 3600).await.reveal(), "third");
+    }
+}

@@ -1,0 +1,55 @@
+//! Exchanges an access key for a role's credentials (`sts:AssumeRole`).
+
+use url::form_urlencoded::Serializer;
+
+use super::Credentials;
+use crate::{
+    aws::{partition, sigv4::is_transient, xml},
+    source::{
+        CredentialsError::{self, Misconfigured, Unavailable},
+        Environment,
+    },
+};
+
+impl Credentials {
+    /// Credentials of the role `arn` for 15 minutes, from STS in `region`. `now` is Unix time in seconds.
+    ///
+    /// # Errors
+    /// STS refuses, or has an outage.
+    pub async fn assume_role(
+        &self,
+        arn: &str,
+        region: &str,
+        environment: Environment<'_>,
+        now: u64,
+    ) -> Result<Self, CredentialsError> {
+        let url = environment("AWS_ENDPOINT_URL_STS").or_else(|| environment("AWS_ENDPOINT_URL"));
+        let url = url.map_or_else(|| partition::endpoint("sts", region), Ok);
+        let url = url.map_err(Misconfigured)?;
+        let session = environment("AWS_ROLE_SESSION_NAME");
+        let form = Serializer::new(String::new())
+            .append_pair("Action", "AssumeRole")
+            .append_pair("Version", "2011-06-15")
+            .append_pair("DurationSeconds", "900")
+            .append_pair("RoleArn", arn)
+            .append_pair(
+                "RoleSessionName",
+                session.as_deref().unwrap_or("strongroom"),
+            )
+            .finish();
+        let failed = |why: String| format!("AssumeRole failed: {why}");
+        let signer = self.signer(region, "sts");
+        let response = signer.post(&url, form, now, xml::MAX_ANSWER).await;
+        let response = response.map_err(|why| Unavailable(failed(why)))?;
+        if response.is_success() {
+            return Self::from_sts(&response.body, "AssumeRole")
+                .map_err(|why| Unavailable(failed(why)));
+        }
+        let why = failed(xml::describe_error(&response));
+        Err(if is_transient(&response) {
+            Unavailable(why)
+        } else {
+            Misconfigured(why)
+        })
+    }
+}

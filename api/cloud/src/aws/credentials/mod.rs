@@ -1,0 +1,119 @@
+//! Finds the AWS credentials of the machine, for `auth/aws`, `auto_join` and the `awskms` seal.
+//!
+//! Sources, in order: environment variables, profile files, web identity, container credentials, IMDSv2. Callers with a configured key do
+//! not come here.
+//!
+//! Invariants
+//! - Only the environment of the process names files and endpoints. Nothing that a mount stores does.
+//! - A source that is configured and fails is an error: the next one would be another identity.
+//! - Nothing is cached: token files are replaced while the server runs.
+//! - No error holds a key or a token.
+
+mod assume_role;
+mod metadata;
+mod profile;
+#[cfg(test)]
+mod tests;
+mod web_identity;
+
+use std::io;
+
+use serde::Deserialize;
+use strongroom_kit::{Secret, encoding};
+use tokio::io::AsyncReadExt as _;
+use zeroize::Zeroizing;
+
+pub use self::{metadata::instance_region, profile::profile_region};
+use super::{sigv4::Signer, xml};
+pub use crate::source::{CredentialsError, Environment};
+
+/// Of a profile or token file, in bytes.
+const MAX_FILE: u64 = 1 << 20;
+
+/// An access key, under the names of the metadata services.
+#[derive(Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Credentials {
+    /// Names the key.
+    pub access_key_id: String,
+    /// The key.
+    pub secret_access_key: Secret,
+    /// The session token of a temporary key.
+    pub token: Option<Secret>,
+}
+
+impl Credentials {
+    /// The credentials of the first source that is configured.
+    ///
+    /// # Errors
+    /// That source fails, or there is none.
+    pub async fn of_host(environment: Environment<'_>) -> Result<Self, CredentialsError> {
+        if let Some(credentials) = Self::from_variables(environment) {
+            return Ok(credentials);
+        }
+        if let Some(credentials) = Box::pin(profile::credentials(environment)).await? {
+            return Ok(credentials);
+        }
+        if let Some(role) = web_identity::Role::from_variables(environment)? {
+            return Box::pin(role.assume(environment)).await;
+        }
+        match metadata::container_url(environment)? {
+            Some(url) => Box::pin(metadata::container_credentials(environment, &url)).await,
+            None => Box::pin(metadata::instance_credentials(environment)).await,
+        }
+    }
+
+    fn from_variables(environment: Environment<'_>) -> Option<Self> {
+        let either = |name, older| environment(name).or_else(|| environment(older));
+        let secret =
+            |text: String| Secret::from(encoding::trimmed(&Zeroizing::new(text)).to_owned());
+        Some(Self {
+            access_key_id: encoding::trimmed(&either("AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY")?)
+                .to_owned(),
+            secret_access_key: secret(either("AWS_SECRET_ACCESS_KEY", "AWS_SECRET_KEY")?),
+            token: environment("AWS_SESSION_TOKEN").map(secret),
+        })
+    }
+
+    /// The temporary key in STS's response to `action`.
+    pub fn from_sts(response: &[u8], action: &str) -> Result<Self, String> {
+        let (root, result) = (format!("{action}Response"), format!("{action}Result"));
+        let field = |name: &str| {
+            xml::text(response, &[&root, &result, "Credentials", name])
+                .ok_or_else(|| format!("the response has no {name}"))
+        };
+        Ok(Self {
+            access_key_id: field("AccessKeyId")?,
+            secret_access_key: field("SecretAccessKey")?.into(),
+            token: Some(field("SessionToken")?.into()),
+        })
+    }
+
+    /// Signs requests to `service` in `region`.
+    #[must_use]
+    pub fn signer<'a>(&'a self, region: &'a str, service: &'a str) -> Signer<'a> {
+        let token = self.token.as_ref().map(Secret::reveal);
+        Signer {
+            access_key: &self.access_key_id,
+            secret_key: self.secret_access_key.reveal(),
+            session_token: token.filter(|token| !token.is_empty()),
+            region,
+            service,
+        }
+    }
+}
+
+async fn read_file(path: &str) -> io::Result<Zeroizing<String>> {
+    let mut text = Zeroizing::new(String::new());
+    let file = tokio::fs::File::open(path).await?;
+    file.take(MAX_FILE).read_to_string(&mut text).await?;
+    Ok(text)
+}
+
+async fn read_token(path: &str) -> Result<Zeroizing<String>, CredentialsError> {
+    let unreadable = |error| {
+        CredentialsError::Misconfigured(format!("reading the token file {path} failed: {error}"))
+    };
+    let text = read_file(path).await.map_err(unreadable)?;
+    Ok(encoding::trimmed(&text).to_owned().into())
+}

@@ -1,0 +1,126 @@
+//! A profile of the shared `credentials` and `config` files, with an access key or a web identity.
+
+use std::collections::BTreeMap;
+
+use strongroom_kit::Secret;
+
+use super::{Credentials, read_file, web_identity};
+use crate::source::{CredentialsError, Environment};
+
+/// Settings by which a profile names an identity that is not supported here.
+const UNSUPPORTED: [&str; 4] = [
+    "credential_process",
+    "role_arn",
+    "sso_session",
+    "sso_start_url",
+];
+
+/// The `region` of the selected profile.
+pub async fn profile_region(environment: Environment<'_>) -> Option<String> {
+    let (_, profile) = load(environment).await;
+    Some(profile?.get("region")?.reveal().to_owned())
+}
+
+/// The name of the selected profile, and its settings if it exists.
+async fn load(environment: Environment<'_>) -> (String, Option<BTreeMap<String, Secret>>) {
+    let selected = environment("AWS_PROFILE").or_else(|| environment("AWS_DEFAULT_PROFILE"));
+    let name = selected.as_deref().unwrap_or("default");
+    let mut profile = None;
+    // The later file takes precedence.
+    for (variable, file) in [
+        ("AWS_CONFIG_FILE", "config"),
+        ("AWS_SHARED_CREDENTIALS_FILE", "credentials"),
+    ] {
+        let path =
+            environment(variable).or_else(|| Some(format!("{}/.aws/{file}", environment("HOME")?)));
+        // As in the SDKs, a file that cannot be read is skipped: service managers hide home directories.
+        if let Some(path) = path
+            && let Ok(text) = read_file(&path).await
+        {
+            add_section(&text, name, &mut profile);
+        }
+    }
+    (name.to_owned(), profile)
+}
+
+/// `None`: the profile has no credentials, or there is no default profile.
+pub(super) async fn credentials(
+    environment: Environment<'_>,
+) -> Result<Option<Credentials>, CredentialsError> {
+    let (name, profile) = load(environment).await;
+    let error = |why: &str| CredentialsError::Misconfigured(format!("AWS profile {name}: {why}"));
+    let Some(profile) = profile else {
+        return if name == "default" {
+            Ok(None)
+        } else {
+            Err(error("not found in any readable profile file"))
+        };
+    };
+    let text = |key: &str| profile.get(key).map(|value| value.reveal().to_owned());
+    if let (Some(arn), Some(token_file)) = (text("role_arn"), text("web_identity_token_file")) {
+        let role = web_identity::Role {
+            arn,
+            token_file,
+            session_name: text("role_session_name"),
+            region: text("region"),
+        };
+        return role.assume(environment).await.map(Some);
+    }
+    if let Some(key) = UNSUPPORTED
+        .into_iter()
+        .find(|key| profile.contains_key(*key))
+    {
+        return Err(error(&format!(
+            "{key} is not supported; use an access key or web_identity_token_file"
+        )));
+    }
+    match (
+        text("aws_access_key_id"),
+        profile.get("aws_secret_access_key"),
+    ) {
+        (None, None) => Ok(None),
+        (Some(access_key_id), Some(secret)) => Ok(Some(Credentials {
+            access_key_id,
+            secret_access_key: secret.clone(),
+            token: profile.get("aws_session_token").cloned(),
+        })),
+        _ => Err(error(
+            "aws_access_key_id and aws_secret_access_key must both be set",
+        )),
+    }
+}
+
+/// Adds the settings of `[name]` or `[profile name]`. `profile` stays `None` if there is no such section.
+fn add_section(text: &str, name: &str, profile: &mut Option<BTreeMap<String, Secret>>) {
+    let mut is_inside = false;
+    for line in text
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .map(without_comment)
+    {
+        if let Some(section) = line
+            .strip_prefix('[')
+            .and_then(|line| line.strip_suffix(']'))
+        {
+            let section = section.trim();
+            is_inside = section.strip_prefix("profile ").unwrap_or(section).trim() == name;
+        }
+        if is_inside {
+            let settings = profile.get_or_insert_default();
+            let (key, value) = line.split_once('=').unwrap_or_default();
+            let value = value.trim().trim_matches('"');
+            if !value.is_empty() {
+                settings.insert(key.trim().to_ascii_lowercase(), value.to_owned().into());
+            }
+        }
+    }
+}
+
+/// A comment starts a line or follows white space.
+fn without_comment(line: &str) -> &str {
+    let mut before = line
+        .match_indices(['#', ';'])
+        .filter_map(|(at, _)| line.get(..at));
+    let content = before.find(|before| before.is_empty() || before.ends_with(char::is_whitespace));
+    content.unwrap_or(line).trim()
+}

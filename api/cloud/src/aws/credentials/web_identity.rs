@@ -1,0 +1,98 @@
+//! Exchanges a token file for a role's credentials (`sts:AssumeRoleWithWebIdentity`), as in EKS.
+
+use strongroom_kit::remote::{Call, Trust};
+use url::form_urlencoded::Serializer;
+
+use super::{Credentials, read_token};
+use crate::{
+    aws::{
+        arn::Arn,
+        partition::{self, COMMERCIAL, Partition},
+        sigv4::{FORM, RETRY, is_transient},
+        xml,
+    },
+    source::{CredentialsError, Environment},
+};
+
+pub(super) struct Role {
+    pub(super) arn: String,
+    pub(super) token_file: String,
+    pub(super) session_name: Option<String>,
+    /// Of the profile.
+    pub(super) region: Option<String>,
+}
+
+impl Role {
+    pub(super) fn from_variables(
+        environment: Environment<'_>,
+    ) -> Result<Option<Self>, CredentialsError> {
+        let Some(token_file) = environment("AWS_WEB_IDENTITY_TOKEN_FILE") else {
+            return Ok(None);
+        };
+        let missing = || {
+            CredentialsError::Misconfigured(
+                "AWS_WEB_IDENTITY_TOKEN_FILE requires AWS_ROLE_ARN".to_owned(),
+            )
+        };
+        Ok(Some(Self {
+            arn: environment("AWS_ROLE_ARN").ok_or_else(missing)?,
+            token_file,
+            session_name: environment("AWS_ROLE_SESSION_NAME"),
+            region: None,
+        }))
+    }
+
+    fn sts_url(&self, environment: Environment<'_>) -> Result<String, String> {
+        if let Some(url) =
+            environment("AWS_ENDPOINT_URL_STS").or_else(|| environment("AWS_ENDPOINT_URL"))
+        {
+            return Ok(url);
+        }
+        let region = environment("AWS_REGION").or_else(|| environment("AWS_DEFAULT_REGION"));
+        let partition = Arn::parse(&self.arn).and_then(|arn| Partition::named(arn.partition));
+        let region = region.as_deref().or(self.region.as_deref());
+        partition::endpoint(
+            "sts",
+            region.unwrap_or(partition.unwrap_or(COMMERCIAL).home_region),
+        )
+    }
+
+    pub(super) async fn assume(
+        &self,
+        environment: Environment<'_>,
+    ) -> Result<Credentials, CredentialsError> {
+        let url = self
+            .sts_url(environment)
+            .map_err(CredentialsError::Misconfigured)?;
+        let token = read_token(&self.token_file).await?;
+        let form = Serializer::new(String::new())
+            .append_pair("Action", "AssumeRoleWithWebIdentity")
+            .append_pair("Version", "2011-06-15")
+            .append_pair("RoleArn", &self.arn)
+            .append_pair(
+                "RoleSessionName",
+                self.session_name.as_deref().unwrap_or("strongroom"),
+            )
+            .append_pair("WebIdentityToken", &token)
+            .finish();
+        let trust = Trust::default();
+        let call = Call::post(&url, &trust, FORM, form.into_bytes().into())
+            .with("accept", "text/xml")
+            .at_most(xml::MAX_ANSWER)
+            .retrying(RETRY);
+        let failed = |why: String| format!("AssumeRoleWithWebIdentity failed: {why}");
+        let response = call.send().await;
+        let response =
+            response.map_err(|error| CredentialsError::Unavailable(failed(error.to_string())))?;
+        if response.status != 200 {
+            let why = failed(xml::describe_error(&response));
+            return Err(if is_transient(&response) {
+                CredentialsError::Unavailable(why)
+            } else {
+                CredentialsError::Misconfigured(why)
+            });
+        }
+        Credentials::from_sts(&response.body, "AssumeRoleWithWebIdentity")
+            .map_err(|why| CredentialsError::Unavailable(failed(why)))
+    }
+}

@@ -1,0 +1,7 @@
+//! AWS: credentials, request signing, and the formats of its APIs.
+
+pub mod arn;
+pub mod credentials;
+pub mod partition;
+pub mod sigv4;
+pub mod xml;

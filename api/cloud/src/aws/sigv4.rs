@@ -1,0 +1,162 @@
+//! Signed calls to AWS's query and JSON APIs.
+//!
+//! Source: AWS, "Create a signed AWS API request" (Signature Version 4).
+
+use aws_lc_rs::hmac;
+use jiff::Timestamp;
+use strongroom_kit::{
+    Text,
+    crypto::Sha256,
+    remote::{Call, Response, Retry, Trust},
+};
+use url::Url;
+use zeroize::Zeroizing;
+
+use super::xml;
+
+/// The content type of a request to a query API.
+pub const FORM: &str = "application/x-www-form-urlencoded";
+const JSON: &str = "application/x-amz-json-1.1";
+/// Of a JSON response, in bytes.
+const MAX_JSON: usize = 64 << 10;
+
+pub const RETRY: Retry = Retry {
+    is_transient,
+    ..Retry::DEFAULT
+};
+
+/// Whether a response reports an outage or throttling. AWS reports some of these with status 400.
+pub fn is_transient(response: &Response) -> bool {
+    const CODES: [&str; 6] = [
+        "IDPCommunicationError",
+        "RequestLimitExceeded",
+        "RequestThrottled",
+        "RequestTimeout",
+        "Throttling",
+        "ThrottlingException",
+    ];
+    response.is_transient()
+        || (!response.is_success() && CODES.contains(&&*xml::error_code(response)))
+}
+
+/// Who asks which service.
+pub struct Signer<'a> {
+    /// Names the key.
+    pub access_key: &'a str,
+    /// The key.
+    pub secret_key: &'a str,
+    /// Comes with a temporary key.
+    pub session_token: Option<&'a str>,
+    /// Such as `us-east-1`.
+    pub region: &'a str,
+    /// Such as `iam`.
+    pub service: &'a str,
+}
+
+impl Signer<'_> {
+    /// Posts `form`, signed at `now` (Unix seconds), and takes an answer of up to `most` bytes. Outages and throttling are retried.
+    ///
+    /// # Errors
+    /// There is no answer. The text is for operators and holds no key.
+    pub async fn post(
+        &self,
+        url: &str,
+        form: String,
+        now: u64,
+        most: usize,
+    ) -> Result<Response, String> {
+        self.post_retrying(url, form, now, most, RETRY).await
+    }
+
+    pub async fn post_retrying(
+        &self,
+        url: &str,
+        form: String,
+        now: u64,
+        most: usize,
+        retry: Retry,
+    ) -> Result<Response, String> {
+        let body = form.into_bytes().into();
+        self.send(url, None, body, now, most, retry).await
+    }
+
+    /// As [`Signer::post`], for the operation `target` of a JSON API, such as `TrentService.Encrypt`.
+    ///
+    /// # Errors
+    /// There is no response.
+    pub async fn post_json(
+        &self,
+        url: &str,
+        target: &str,
+        json: Text,
+        now: u64,
+        retry: Retry,
+    ) -> Result<Response, String> {
+        self.send(url, Some(target), json, now, MAX_JSON, retry)
+            .await
+    }
+
+    async fn send(
+        &self,
+        url: &str,
+        target: Option<&str>,
+        body: Text,
+        now: u64,
+        most: usize,
+        retry: Retry,
+    ) -> Result<Response, String> {
+        let url = Url::parse(url).map_err(|error| error.to_string())?;
+        let now = Timestamp::from_second(now.cast_signed()).map_err(|error| error.to_string())?;
+        let time = now.strftime("%Y%m%dT%H%M%SZ").to_string();
+        let mut headers = vec![("host", url.authority()), ("x-amz-date", &time)];
+        headers.extend(
+            self.session_token
+                .map(|token| ("x-amz-security-token", token)),
+        );
+        headers.extend(target.map(|target| ("x-amz-target", target)));
+        let signed = self.authorization(url.path(), &headers, &time, &body);
+        let (content_type, accept) = target.map_or((FORM, "text/xml"), |_| (JSON, JSON));
+        let trust = Trust::default();
+        let mut call = Call::post(url.as_str(), &trust, content_type, body)
+            .with("accept", accept)
+            .with("authorization", &signed)
+            .at_most(most)
+            .retrying(retry);
+        for (name, value) in headers {
+            call = call.with(name, value);
+        }
+        call.send().await.map_err(|error| error.to_string())
+    }
+
+    /// The header `Authorization` of a POST; `headers` are sorted by name.
+    fn authorization(
+        &self,
+        path: &str,
+        headers: &[(&str, &str)],
+        time: &str,
+        body: &[u8],
+    ) -> String {
+        let hash = |bytes: &[u8]| hex::encode(Sha256::digest(bytes));
+        let mac = |key: Zeroizing<Vec<u8>>, text: &str| {
+            let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes());
+            Zeroizing::new(tag.as_ref().to_vec())
+        };
+        let names = Vec::from_iter(headers.iter().map(|(name, _)| *name)).join(";");
+        let lines: String = headers
+            .iter()
+            .flat_map(|&(name, value)| [name, ":", value, "\n"])
+            .collect();
+        let request = hash(format!("POST\n{path}\n\n{lines}\n{names}\n{}", hash(body)).as_bytes());
+        let scope = format!("{time:.8}/{}/{}/aws4_request", self.region, self.service);
+        let key = Zeroizing::new(["AWS4", self.secret_key].concat().into_bytes());
+        let key = scope.split('/').fold(key, mac);
+        let signature = mac(
+            key,
+            &format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{request}"),
+        );
+        let (id, signature) = (self.access_key, hex::encode(&*signature));
+        format!(
+            "AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}, Signature={signature}"
+        )
+    }
+}

@@ -1,0 +1,98 @@
+//! Answers of AWS's query APIs. The whole answer must be the expected document: one that only contains it is refused (CVE-2020-16250).
+
+use roxmltree::{Document, Node};
+use strongroom_kit::{remote::Response, table::is_name};
+
+/// Largest answer, bytes.
+pub const MAX_ANSWER: usize = 64 << 10;
+/// The parser descends by recursion. A document with more tags than this must be [shallow](is_shallow).
+const MAX_TAGS: usize = 500;
+const MAX_DEPTH: usize = 32;
+
+/// Whether elements nest at most 32 levels deep. Comments and the like, which could hide tags from this count, are refused.
+#[must_use]
+pub fn is_shallow(xml: &str) -> bool {
+    let mut depth = 0_usize;
+    xml.strip_prefix("<?xml")
+        .unwrap_or(xml)
+        .split('<')
+        .skip(1)
+        .all(|tag| {
+            let is_empty = tag
+                .trim_end()
+                .strip_suffix("/>")
+                .is_some_and(|inside| !inside.contains('>'));
+            if tag.starts_with('/') {
+                depth = depth.saturating_sub(1);
+            } else if !is_empty {
+                depth += 1;
+            }
+            depth <= MAX_DEPTH && !tag.starts_with(['!', '?'])
+        })
+}
+
+pub fn parse(answer: &[u8]) -> Option<Document<'_>> {
+    let answer = str::from_utf8(answer)
+        .ok()
+        .filter(|answer| answer.matches('<').count() <= MAX_TAGS || is_shallow(answer))?;
+    Document::parse(answer).ok()
+}
+
+/// The only element at `path` below `node`.
+pub fn element<'a, 'i>(mut node: Node<'a, 'i>, path: &[&str]) -> Option<Node<'a, 'i>> {
+    for name in path {
+        let mut found = node
+            .children()
+            .filter(|child| child.tag_name().name() == *name);
+        node = found.next().filter(|_| found.next().is_none())?;
+    }
+    Some(node)
+}
+
+/// The text of the only element at `path` below `node`.
+pub fn text_at(node: Node<'_, '_>, path: &[&str]) -> Option<String> {
+    element(node, path)?.text().map(str::to_owned)
+}
+
+/// The text of the only element at `path`, which begins with the root's name.
+pub fn text(answer: &[u8], path: &[&str]) -> Option<String> {
+    text_at(parse(answer)?.root(), path)
+}
+
+/// The code of an error response, such as `Throttling`; empty if it has none.
+pub fn error_code(response: &Response) -> String {
+    let code = text(&response.body, &["ErrorResponse", "Error", "Code"])
+        .or_else(|| text(&response.body, &["Response", "Errors", "Error", "Code"]));
+    code.filter(|code| code.len() <= 64 && is_name(code))
+        .unwrap_or_default()
+}
+
+/// Status and code of an error response. Its message is left out: that may repeat the request.
+pub fn describe_error(response: &Response) -> String {
+    let text = format!("status {} {}", response.status, error_code(response));
+    text.trim_end().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_document_is_parsed_unless_it_is_deep() {
+        let wide = format!(
+            "<?xml version='1.0'?><a>{}<c>x</c></a>",
+            "<b><d/></b>".repeat(5000)
+        );
+        assert_eq!(text(wide.as_bytes(), &["a", "c"]).unwrap(), "x");
+        for open in [
+            "<a>",
+            "<a b='/>'>",
+            "<a><!--</a>-->",
+            "<a><?b </a>?>",
+            "<a><![CDATA[</a>]]>",
+        ] {
+            let deep = open.repeat(50_000) + &"</a>".repeat(50_000);
+            assert!(parse(deep.as_bytes()).is_none(), "{open}");
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! The key of a service account, which signs a JWT that Google exchanges for an access token (RFC 7523).
+
+use aws_lc_rs::{
+    rand::SystemRandom,
+    signature::{RSA_PKCS1_SHA256, RsaKeyPair},
+};
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64_URL};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use strongroom_kit::{Secret, aside::aside, pem};
+
+use super::{
+    AccessToken,
+    CredentialsError::{self, Misconfigured, Unavailable},
+    TOKEN_ENDPOINT, TOKEN_URL, parse,
+};
+use crate::access_token;
+
+/// Seconds.
+const ASSERTION_TTL: u64 = 600;
+
+#[derive(Clone, Deserialize)]
+pub(super) struct ServiceAccount {
+    client_email: String,
+    private_key: Secret,
+    private_key_id: Option<String>,
+    token_uri: Option<String>,
+}
+
+impl ServiceAccount {
+    pub(super) fn parse(json: &str) -> Result<Self, CredentialsError> {
+        let account: Self = parse(json, "the JSON key of a service account")?;
+        account.key_pair()?;
+        Ok(account)
+    }
+
+    fn key_pair(&self) -> Result<RsaKeyPair, CredentialsError> {
+        let pair = pem::first(self.private_key.reveal()).and_then(|der| {
+            RsaKeyPair::from_pkcs8(&der)
+                .or_else(|_| RsaKeyPair::from_der(&der))
+                .ok()
+        });
+        pair.ok_or_else(|| Misconfigured("private_key is not an RSA key in PEM".to_owned()))
+    }
+
+    pub(super) async fn fetch(
+        &self,
+        scopes: &str,
+        subject: &str,
+        now: u64,
+    ) -> Result<AccessToken, CredentialsError> {
+        let url = self.token_uri.as_deref().unwrap_or(TOKEN_URL);
+        let (account, claims) = (
+            self.clone(),
+            claims(&self.client_email, scopes, subject, url, now),
+        );
+        let assertion = aside(move || account.sign(&claims)).await;
+        let assertion = assertion.map_err(|error| Unavailable(error.to_string()))??;
+        exchange(url, &assertion, now).await
+    }
+
+    fn sign(&self, claims: &str) -> Result<Secret, CredentialsError> {
+        let header =
+            without_empty(json!({"alg": "RS256", "typ": "JWT", "kid": self.private_key_id}));
+        let signed = [header.as_str(), claims]
+            .map(|part| BASE64_URL.encode(part))
+            .join(".");
+        let pair = self.key_pair()?;
+        let mut signature = vec![0; pair.public_modulus_len()];
+        let done = pair.sign(
+            &RSA_PKCS1_SHA256,
+            &SystemRandom::new(),
+            signed.as_bytes(),
+            &mut signature,
+        );
+        done.map_err(|_| {
+            Misconfigured("failed to sign with the service account's key".to_owned())
+        })?;
+        Ok(format!("{signed}.{}", BASE64_URL.encode(signature)).into())
+    }
+}
+
+fn without_empty(mut object: Value) -> String {
+    if let Some(fields) = object.as_object_mut() {
+        fields.retain(|_, value| !value.is_null() && value != "");
+    }
+    object.to_string()
+}
+
+/// The claims with which `account` requests a token at `url`, as JSON.
+pub(super) fn claims(account: &str, scopes: &str, subject: &str, url: &str, now: u64) -> String {
+    without_empty(
+        json!({"iss": account, "sub": subject, "scope": scopes, "aud": url, "iat": now, "exp": now + ASSERTION_TTL}),
+    )
+}
+
+pub(super) async fn exchange(
+    url: &str,
+    assertion: &Secret,
+    now: u64,
+) -> Result<AccessToken, CredentialsError> {
+    let fields = [
+        ("grant_type", "urn:ietf:params:oauth:grant-type:jwt-bearer"),
+        ("assertion", assertion.reveal()),
+    ];
+    access_token::from_grant(TOKEN_ENDPOINT, url, &fields, now).await
+}

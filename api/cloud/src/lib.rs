@@ -1,0 +1,18 @@
+//! Internal: the server's own credentials at AWS, Azure and Google Cloud, for auth methods, seals, buckets and discovery.
+#![cfg_attr(
+    test,
+    allow(
+        clippy::unwrap_used,
+        clippy::expect_used,
+        clippy::indexing_slicing,
+        clippy::panic
+    )
+)]
+
+pub mod access_token;
+pub mod aws;
+pub mod azure;
+pub mod google;
+pub mod source;
+#[cfg(test)]
+mod testing;

@@ -1,0 +1,116 @@
+//! Internal: the core of the Vault HTTP API, with the pipeline, tokens, policies, leases, audit and `sys`. Programs use `strongroom-api`.
+//!
+//! In: HTTP requests and the ports that `node` implements. Out: Vault's answers.
+//!
+//! Invariants
+//! - This crate knows neither `raft` nor `seal`; everything it needs of them is a trait in [`ports`].
+//! - It knows no engine, auth method or console; `strongroom-api` registers them as a [`catalog::Catalog`].
+//! - Plaintext exists only between decoding a request and encrypting for storage, or between decrypting and answering.
+#![cfg_attr(
+    test,
+    allow(
+        clippy::unwrap_used,
+        clippy::expect_used,
+        clippy::indexing_slicing,
+        clippy::panic
+    )
+)]
+
+pub mod audit;
+mod dispatch;
+pub mod format0;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
+pub mod http;
+pub mod import;
+mod jobs;
+mod message;
+mod state;
+pub mod storage;
+mod sys;
+
+/// What the API needs from the rest of the node, as traits; `node` implements them on its own types. Nothing here names `raft` or `seal`.
+pub mod ports {
+    mod barrier;
+    mod cluster;
+    mod diagnostics;
+    pub mod integrity;
+    mod join;
+    mod kms;
+    pub mod replication;
+    pub mod request_id;
+    pub mod restore;
+    mod seal;
+    mod seal_report;
+    mod seal_wrap;
+    mod snapshot;
+    mod store;
+    mod stream;
+    mod timer;
+    pub mod upgrade;
+
+    pub(crate) use self::request_id::RequestId;
+    pub use self::{
+        barrier::*, cluster::*, diagnostics::*, join::*, kms::*, seal::*, seal_report::*,
+        seal_wrap::*, snapshot::*, store::*, stream::*, timer::*,
+    };
+    pub use crate::sys::Node;
+}
+
+/// Re-encryption of everything that old keys protect.
+pub mod rewrap {
+    pub use crate::{
+        jobs::rewrap::step,
+        state::rewrap::{Progress, Status, ValueCounts, status, value_counts},
+    };
+}
+
+pub use strongroom_kit::{duration, made::augment_entropy};
+use zeroize::Zeroizing;
+
+use self::ports::{Barrier, BarrierError, SealWrap, StoredBatch};
+pub use self::{
+    http::{
+        Certificates, Connection, ForwardedFor, HttpSettings, JsonLimits, Limits, MetricsAccess,
+        NOT_LEADER, Payload, RequestBody, Service, alarm, drain, is_among, places,
+    },
+    jobs::{seal_wrap, sweep::Broom},
+    message::VERSION,
+    ports::{integrity, request_id, restore, upgrade},
+    state::{
+        autopilot, catalog, core, engines, mounts, namespaces, policy, rotation, seal_keys, token,
+        usage,
+    },
+    sys::{
+        cluster::{backup, destination, snapshot_auto, snapshot_locations},
+        reference,
+        seal::shares::SharesSuffice,
+    },
+};
+
+/// Why the first entries of a cluster could not be made.
+#[derive(Debug, thiserror::Error)]
+pub enum FirstEntriesError {
+    /// See [`BarrierError`].
+    #[error(transparent)]
+    Barrier(#[from] BarrierError),
+    /// The root token.
+    #[error(transparent)]
+    Token(#[from] strongroom_kit::Failure),
+}
+
+/// What a new cluster's state starts with (mounts and the root token), encrypted; and the root token, once: `root_token`, or a random one.
+pub async fn initial_writes(
+    barrier: &dyn Barrier,
+    wrap: &dyn SealWrap,
+    now_ms: u64,
+    root_token: Option<&str>,
+) -> Result<(StoredBatch, Zeroizing<String>), FirstEntriesError> {
+    let mut batch = storage::Batch::default();
+    mounts::initial(&mut batch);
+    state::rights::changed(&mut batch);
+    let root_token = token::new_root(barrier, now_ms, root_token, &mut batch)?;
+    let id = request_id::RequestId::random();
+    let encrypted = storage::encrypt(barrier, wrap, batch, &id).await?;
+    Ok((encrypted.batch, root_token))
+}

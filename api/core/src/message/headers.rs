@@ -1,0 +1,20 @@
+//! Names and values of the headers that nodes and clients exchange.
+
+use http::HeaderName;
+
+/// Set on an answer to a follower when the request is not done with: `nothing-done` or `unknown`. Never reaches a client.
+pub static NOT_LEADER: HeaderName = HeaderName::from_static("x-strongroom-not-leader");
+/// [`CONSISTENCY`] as text.
+pub(crate) const CONSISTENCY_NAME: &str = "x-strongroom-consistency";
+/// Asks for a stale read, and says that an answer is one.
+pub static CONSISTENCY: HeaderName = HeaderName::from_static(CONSISTENCY_NAME);
+/// Log index that a stale answer is at least as new as.
+pub(crate) static APPLIED_INDEX: HeaderName = HeaderName::from_static("x-strongroom-applied-index");
+/// Cluster and log index that an answer is at least as new as.
+pub(crate) static VAULT_INDEX: HeaderName = HeaderName::from_static("x-vault-index");
+/// The node does not lead; nothing was written.
+pub(crate) const NOTHING_DONE: &str = "nothing-done";
+/// The node led, and cannot tell whether the write will be applied.
+pub(crate) const UNKNOWN: &str = "unknown";
+/// On a forwarded request whose ID the client has chosen: `first`, or `retry` once an earlier copy may have been applied.
+pub(crate) static OWN_ID: HeaderName = HeaderName::from_static("x-strongroom-own-id");

@@ -1,0 +1,276 @@
+//! PGP keys of operators: what is given out under one can be read by its owner only.
+//!
+//! In: a public key as clients send it, and a secret. Out: a PGP message, binary, as `gpg --decrypt` takes it.
+//!
+//! Invariants
+//! - A key that is taken can be encrypted to: that is tried before anything is made for it.
+//! - Revoked and expired keys are refused, and so are parts of a key that its owner has not signed.
+
+use bytes::Bytes;
+use pgp::{
+    composed::{Deserializable as _, MessageBuilder, SignedPublicKey, SignedPublicSubKey},
+    crypto::sym::SymmetricKeyAlgorithm,
+    packet::{Signature, SignatureType},
+    types::{KeyDetails as _, Timestamp},
+};
+use rand_core::OsRng;
+use strongroom_kit::{Failure, aside, encoding};
+use zeroize::Zeroizing;
+
+/// Longest text of one key, bytes: room for portraits and many signatures.
+const MAX_TEXT: usize = 100 << 10;
+
+/// Somebody's public key.
+#[derive(Clone)]
+pub(crate) struct PgpKey {
+    key: SignedPublicKey,
+    /// Which part of it to encrypt to.
+    part: Part,
+}
+
+#[derive(Clone, Copy)]
+enum Part {
+    Primary,
+    Subkey(usize),
+}
+
+impl PgpKey {
+    /// Reads a public key, binary in base64 or armored, and verifies its signatures in the CPU pool.
+    pub(crate) async fn read(text: &str, now_ms: u64) -> Result<Self, Failure> {
+        let text = text.to_owned();
+        aside::aside(move || Self::parse(&text, now_ms)).await?
+    }
+
+    fn parse(text: &str, now_ms: u64) -> Result<Self, Failure> {
+        let bad = |why: &str| Failure::BadRequest(format!("error decoding given PGP key: {why}"));
+        let text = encoding::trimmed(text);
+        if text.starts_with("keybase:") {
+            return Err(bad(
+                "Keybase names are not supported; provide the base64-encoded public key (gpg --export NAME | base64 -w0)",
+            ));
+        }
+        if text.len() > MAX_TEXT {
+            return Err(bad(
+                "the key is too long; export it without photos and third-party signatures",
+            ));
+        }
+        let key = if text.starts_with("-----BEGIN") {
+            SignedPublicKey::from_string(text).map(|(key, _headers)| key)
+        } else {
+            let binary = encoding::base64(text).map_err(|_| bad("the key is not valid base64"))?;
+            SignedPublicKey::from_bytes(binary.as_slice())
+        };
+        let key = key.map_err(|_| bad("the data is not a PGP public key"))?;
+        let now = Timestamp::from_secs(u32::try_from(now_ms / 1000).unwrap_or(u32::MAX));
+        let part = part(&key, now).map_err(bad)?;
+        let key = Self { key, part };
+        key.encrypt(b"")
+            .map_err(|_| bad("the key cannot be used for encryption"))?;
+        Ok(key)
+    }
+
+    /// All of `texts`.
+    pub(crate) async fn read_all(texts: &[String], now_ms: u64) -> Result<Vec<Self>, Failure> {
+        aside::each(texts.to_vec(), move |text| Self::parse(&text, now_ms)).await
+    }
+
+    /// What the key is known by, in hexadecimal.
+    pub(crate) fn fingerprint(&self) -> String {
+        self.key.primary_key.fingerprint().to_string()
+    }
+
+    /// Encrypts `secret` so that only the key's owner can read it.
+    pub(crate) fn encrypt(&self, secret: &[u8]) -> Result<Vec<u8>, Failure> {
+        let secret = Bytes::from_owner(Zeroizing::new(secret.to_vec()));
+        // The older of the two formats: GnuPG reads no other.
+        let mut message =
+            MessageBuilder::from_bytes("", secret).seipd_v1(OsRng, SymmetricKeyAlgorithm::AES256);
+        let subkey = match self.part {
+            Part::Primary => None,
+            Part::Subkey(at) => self.key.public_subkeys.get(at),
+        };
+        let encrypted = match subkey {
+            Some(subkey) => message.encrypt_to_key(OsRng, &subkey.key).map(drop),
+            None => message
+                .encrypt_to_key(OsRng, &self.key.primary_key)
+                .map(drop),
+        };
+        encrypted
+            .and_then(|()| message.to_vec(OsRng))
+            .map_err(|error| Failure::Internal(format!("PGP encryption failed: {error}")))
+    }
+}
+
+/// The part of `key` that its owner wants to be written to at `now`.
+fn part(key: &SignedPublicKey, now: Timestamp) -> Result<Part, &'static str> {
+    let (primary, details) = (&key.primary_key, &key.details);
+    let is_own = |signature: &&Signature| signature.verify_key(primary).is_ok();
+    if details.revocation_signatures.iter().any(|s| is_own(&s)) {
+        return Err("the key is revoked");
+    }
+    let about_users = details.users.iter().flat_map(|user| {
+        let signatures = user.signatures.iter();
+        signatures.filter(|signature| {
+            let tag = pgp::types::Tag::UserId;
+            let verified = signature.verify_certification(primary, tag, &user.id);
+            signature.is_certification() && verified.is_ok()
+        })
+    });
+    let own = details.direct_signatures.iter().filter(is_own);
+    let Some(newest) = own.chain(about_users).max_by_key(|s| s.created()) else {
+        return Err("the key has no valid self-signature");
+    };
+    if is_over(newest, primary.created_at(), now) {
+        return Err("the key has expired");
+    }
+    let subkeys = key.public_subkeys.iter().enumerate();
+    let usable = subkeys.filter(|(_, subkey)| is_for_encryption(key, subkey, now));
+    let newest_subkey = usable.max_by_key(|(_, subkey)| subkey.key.created_at());
+    match newest_subkey {
+        Some((at, _)) => Ok(Part::Subkey(at)),
+        None if may_encrypt(newest) => Ok(Part::Primary),
+        None => Err("the key has no valid encryption key or subkey"),
+    }
+}
+
+fn is_for_encryption(key: &SignedPublicKey, subkey: &SignedPublicSubKey, now: Timestamp) -> bool {
+    let (signatures, part) = (subkey.signatures.iter(), &subkey.key);
+    let own: Vec<_> = signatures
+        .filter(|s| s.verify_subkey_binding(&key.primary_key, part).is_ok())
+        .collect();
+    let is_revoked = own
+        .iter()
+        .any(|s| s.typ() == Some(SignatureType::SubkeyRevocation));
+    let newest = own.into_iter().max_by_key(|s| s.created());
+    newest.is_some_and(|s| may_encrypt(s) && !is_over(s, part.created_at(), now)) && !is_revoked
+}
+
+fn may_encrypt(signature: &Signature) -> bool {
+    let flags = signature.key_flags();
+    flags.encrypt_comms() || flags.encrypt_storage()
+}
+
+fn is_over(signature: &Signature, created: Timestamp, now: Timestamp) -> bool {
+    let lasts = signature.key_expiration_time().map_or(0, |d| d.as_secs());
+    lasts != 0 && created.as_secs().saturating_add(lasts) <= now.as_secs()
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+    use pgp::{
+        composed::{
+            EncryptionCaps, KeyType, Message, SecretKeyParamsBuilder, SignedSecretKey,
+            SubkeyParamsBuilder,
+        },
+        crypto::ecc_curve::ECCCurve,
+        ser::Serialize as _,
+        types::Password,
+    };
+
+    use super::*;
+
+    /// The day on which GnuPG 2.2 made the keys below.
+    const NOW_MS: u64 = 1_797_533_143_000;
+
+    fn own_key() -> SignedSecretKey {
+        let part = SubkeyParamsBuilder::default()
+            .key_type(KeyType::ECDH(ECCCurve::Curve25519Legacy))
+            .can_encrypt(EncryptionCaps::All)
+            .build()
+            .unwrap();
+        let params = SecretKeyParamsBuilder::default()
+            .key_type(KeyType::Ed25519Legacy)
+            .can_certify(true)
+            .primary_user_id("operator <operator@example.org>".to_owned())
+            .subkey(part)
+            .build()
+            .unwrap();
+        params.generate(OsRng).unwrap()
+    }
+
+    #[test]
+    fn only_the_owner_reads_it() {
+        let (owner, other) = (own_key(), own_key());
+        let public = SignedPublicKey::from(owner.clone()).to_bytes().unwrap();
+        let now_ms = u64::from(owner.primary_key.created_at().as_secs() + 1) * 1000;
+        let key = PgpKey::parse(&BASE64.encode(&public), now_ms).unwrap();
+        assert_eq!(key.fingerprint(), owner.fingerprint().to_string());
+        assert_eq!(key.fingerprint().len(), 40);
+        let message = key.encrypt(b"a share").unwrap();
+        let read = |by: &SignedSecretKey| {
+            let message = Message::from_bytes(message.as_slice()).unwrap();
+            let mut opened = message.decrypt(&Password::empty(), by).ok()?;
+            opened.as_data_vec().ok()
+        };
+        assert_eq!(read(&owner).as_deref(), Some(b"a share".as_slice()));
+        assert_eq!(read(&other), None);
+        assert_ne!(
+            message,
+            key.encrypt(b"a share").unwrap(),
+            "a new session key"
+        );
+    }
+
+    #[test]
+    fn keys_as_gnupg_exports_them() {
+        for (name, text, outcome) in [
+            (
+                "RSA",
+                include_str!("../../../tests/vectors/pgp/rsa.txt"),
+                Ok("97a664b2de5737e82c56a759aec75f8f0e76631d"),
+            ),
+            (
+                "Curve25519",
+                include_str!("../../../tests/vectors/pgp/curve25519.txt"),
+                Ok("9683191fcd8b0fa54503a4cb41e449987b79eb9b"),
+            ),
+            (
+                "armored",
+                include_str!("../../../tests/vectors/pgp/rsa.asc"),
+                Ok("97a664b2de5737e82c56a759aec75f8f0e76631d"),
+            ),
+            (
+                "expired",
+                include_str!("../../../tests/vectors/pgp/expired.txt"),
+                Err("has expired"),
+            ),
+            (
+                "revoked",
+                include_str!("../../../tests/vectors/pgp/revoked.txt"),
+                Err("is revoked"),
+            ),
+            (
+                "for signatures",
+                include_str!("../../../tests/vectors/pgp/signs.txt"),
+                Err("no valid encryption key"),
+            ),
+            ("a name", "keybase:hashicorp", Err("Keybase names")),
+            ("no base64", "zz", Err("not valid base64")),
+            ("something else", "aGVsbG8=", Err("not a PGP public key")),
+            ("nothing", "", Err("not a PGP public key")),
+        ] {
+            match (PgpKey::parse(text, NOW_MS), outcome) {
+                (Ok(key), Ok(want)) => assert_eq!(key.fingerprint(), want, "{name}"),
+                (Err(error), Err(want)) => {
+                    assert!(error.to_string().contains(want), "{name}: {error}");
+                }
+                (got, _) => panic!("{name}: {:?}", got.map(|key| key.fingerprint())),
+            }
+        }
+    }
+
+    proptest::proptest! {
+        #![proptest_config(proptest::prelude::ProptestConfig::with_cases(64))]
+        /// Parsers of PGP have panicked before.
+        #[test]
+        fn no_bytes_panic(at in 0_usize..400, byte in proptest::prelude::any::<u8>(), cut in proptest::prelude::any::<bool>()) {
+            let text = include_str!("../../../tests/vectors/pgp/curve25519.txt");
+            let mut binary = BASE64.decode(text.trim()).unwrap();
+            let at = at % binary.len();
+            binary[at] = byte;
+            binary.truncate(if cut { at } else { binary.len() });
+            let _ = PgpKey::parse(&BASE64.encode(binary), NOW_MS);
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! The engines and auth methods of this program.
+//!
+//! `strongroom-api` registers them when the program is linked, so that the core does not depend on their crates and none of its public
+//! functions needs them as an argument.
+
+use std::collections::BTreeMap;
+
+use strongroom_kit::{Endpoints, Write};
+
+/// The options of a mount.
+pub type MountOptions = BTreeMap<String, String>;
+
+/// What can be mounted. A program has one.
+pub trait Catalog: Sync {
+    /// The secrets engine for a mount of type `kind`.
+    fn engine(&self, kind: &str, options: Option<&MountOptions>) -> Option<&'static Endpoints>;
+
+    /// Every secrets engine, under the name by which operators enable it.
+    fn engines(&self) -> Vec<(&'static str, &'static Endpoints)>;
+
+    /// The auth method for a mount of type `kind`.
+    fn auth_method(&self, kind: &str) -> Option<&'static Endpoints>;
+
+    /// The types of all auth methods.
+    fn auth_methods(&self) -> Vec<&'static str>;
+
+    /// The names of the database plugins.
+    fn database_plugins(&self) -> Vec<&'static str>;
+
+    /// The folder of a KV mount that holds everything of version 2.
+    fn kv_internal_folder(&self) -> &'static str;
+
+    /// The folder in which each secret of KV version 2 has exactly one value.
+    fn kv_metadata_folder(&self) -> &'static str;
+
+    /// The write that marks a KV mount as upgraded to version 2.
+    fn kv_upgrade(&self, now_ms: u64) -> Write;
+}
+
+/// The value for `inventory::submit!`.
+pub struct Registration(pub &'static dyn Catalog);
+
+inventory::collect!(Registration);
+
+/// This program's catalog.
+#[expect(
+    clippy::expect_used,
+    reason = "decided by the linker: such a program cannot serve any request"
+)]
+pub(crate) fn catalog() -> &'static dyn Catalog {
+    let registered = inventory::iter::<Registration>().next();
+    registered.expect("the program must link strongroom-api").0
+}

@@ -1,0 +1,27 @@
+//! The secrets engines of the catalog, and those that tests add.
+
+use std::{collections::BTreeMap, sync::OnceLock};
+
+use strongroom_kit::Endpoints;
+
+use super::catalog::catalog;
+
+/// An engine by its type.
+type Engines = fn(&str) -> Option<&'static Endpoints>;
+
+static MORE: OnceLock<Engines> = OnceLock::new();
+
+/// Adds engines for tests, once in a process. No server calls it.
+pub fn add_for_tests(engines: Engines) {
+    let _ = MORE.set(engines);
+}
+
+/// The table for a mount of type `kind` with these options; `None` if there is no such engine.
+pub(crate) fn table(
+    kind: &str,
+    options: Option<&BTreeMap<String, String>>,
+) -> Option<&'static Endpoints> {
+    catalog()
+        .engine(kind, options)
+        .or_else(|| MORE.get()?(kind))
+}

@@ -1,0 +1,530 @@
+//! The mount table: which engine answers under which path.
+//!
+//! Secrets engines and auth methods of all [namespaces] are in one table, the latter under `auth/`.
+//! Stored as one entry per mount (`core/mounts/<uuid>`) and
+//! one entry that every change rewrites (`core/mounts-version`). The table in memory is valid as long as the latter's log index is the one
+//! it was read at, which every request checks: nothing has to be invalidated when another node changes a mount. A record of recent changes
+//! (`changes.rs`) says which mounts to reload.
+//!
+//! Invariants
+//! - No mount's path is a prefix of another's.
+//! - Changes are guarded by the version they were decided on, so of two concurrent ones the second is decided again.
+
+mod changes;
+mod queue;
+mod rows;
+pub(crate) mod seal_wrap;
+mod table;
+mod timers;
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Endpoints, Failure, Lifetime, request::Lockout};
+
+use self::timers::RouteTimers;
+pub(crate) use self::{
+    rows::{MountRows, NoMounts, gather},
+    table::follow_settings,
+};
+pub use self::{
+    table::{MountError, MountTable, Mounts},
+    timers::ROUTE_METRICS,
+};
+use super::{
+    engines,
+    namespaces::{self, Namespace, State},
+};
+use crate::state::catalog::catalog;
+use crate::storage::{Batch, Entry, Layer, Storage, StorageError};
+
+/// What clients see as the version of every engine.
+pub(crate) const ENGINE_VERSION: &str =
+    concat!("v", env!("CARGO_PKG_VERSION"), "+builtin.strongroom");
+/// Where auth methods are.
+pub(crate) const AUTH: &str = "auth/";
+const FOLDER: &str = "core/mounts";
+const VERSION: &str = "core/mounts-version";
+const ENTRY_VERSION: u32 = 1;
+/// The version of a [`placeholder`]; never stored.
+const UNREADABLE: u32 = 0;
+/// What clients can say of a mount, bytes of JSON: every node keeps it in memory.
+const MAX_SETTINGS: usize = 16 << 10;
+
+/// How long things are valid where their mount does not say, seconds. Each node has its operator's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseLimits {
+    /// Unless it is asked for otherwise.
+    pub default: u64,
+    /// At most.
+    pub longest: u64,
+}
+
+impl LeaseLimits {
+    /// Vault's: 768 hours.
+    pub const DEFAULT: Self = Self {
+        default: 2_764_800,
+        longest: 2_764_800,
+    };
+}
+
+impl Default for LeaseLimits {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
+}
+
+/// The tunable settings of a mount.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct MountConfig {
+    /// The default TTL of the mount's leases and tokens. 0 or `system` uses the server's default. Responses give seconds.
+    #[schemars(extend("format" = "duration"))]
+    pub default_lease_ttl: u64,
+    /// The maximum TTL of the mount's leases and tokens. 0 or `system` uses the server's maximum. Responses give seconds.
+    #[schemars(extend("format" = "duration"))]
+    pub max_lease_ttl: u64,
+    /// Stored for compatibility with Vault. It has no effect, and can be set only when the mount is enabled.
+    pub force_no_cache: bool,
+    /// Whether the mount is listed to unauthenticated clients, such as the login page (`unauth`), or not (`hidden`).
+    #[schemars(extend("enum" = ["hidden", "unauth"], "default" = "hidden"))]
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub listing_visibility: String,
+    /// The request headers that are passed to the secrets engine or auth method.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub passthrough_request_headers: Vec<String>,
+    /// The response headers that a plugin may set. Stored for compatibility with Vault; it has no effect.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub allowed_response_headers: Vec<String>,
+    /// The names or IDs of the managed keys that the mount may use.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub allowed_managed_keys: Vec<String>,
+    /// The request fields whose values are written to audit records in plaintext instead of as an HMAC.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub audit_non_hmac_request_keys: Vec<String>,
+    /// The response fields whose values are written to audit records in plaintext instead of as an HMAC.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub audit_non_hmac_response_keys: Vec<String>,
+    /// For an auth method, the type of the tokens that it issues. With `default-service` (the default) and `default-batch`, a role can
+    /// choose the other type.
+    #[schemars(extend("enum" = ["default-service", "default-batch", "service", "batch"]))]
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub token_type: String,
+    /// For an auth method, the settings for locking out users after failed logins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user_lockout_config: Option<UserLockout>,
+    /// Whether a trailing `/` is removed from the path of a write. Otherwise such a write is rejected.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub trim_request_trailing_slashes: bool,
+    /// The accessors of the auth methods that the mount may delegate logins to. Stored for compatibility with Vault; no built-in engine
+    /// delegates.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub delegated_auth_accessors: Vec<String>,
+    /// The key that signs plugin identity tokens. Stored for compatibility with Vault; no built-in plugin requests one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub identity_token_key: String,
+}
+
+/// The settings for locking out users after failed logins. In responses, the field names have the prefix `user_`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct UserLockout {
+    /// The number of failed logins after which a user is locked out. 0 uses the default.
+    #[schemars(extend("default" = 5))]
+    #[serde(
+        rename(serialize = "user_lockout_threshold"),
+        alias = "user_lockout_threshold"
+    )]
+    pub lockout_threshold: u64,
+    /// How long a user remains locked out. 0 uses the default. Responses give seconds.
+    #[schemars(extend("format" = "duration", "default" = 900))]
+    #[serde(
+        rename(serialize = "user_lockout_duration"),
+        alias = "user_lockout_duration"
+    )]
+    pub lockout_duration: u64,
+    /// How long after the last failed login the failure count is reset. 0 uses the default. Responses give seconds.
+    #[schemars(extend("format" = "duration", "default" = 900))]
+    #[serde(
+        rename(serialize = "user_lockout_counter_reset_duration"),
+        alias = "user_lockout_counter_reset_duration"
+    )]
+    pub lockout_counter_reset_duration: u64,
+    /// Whether user lockout is disabled for the mount.
+    #[serde(
+        rename(serialize = "user_lockout_disable"),
+        alias = "user_lockout_disable"
+    )]
+    pub lockout_disable: bool,
+}
+
+/// One mount.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mount {
+    #[serde(default)]
+    version: u32,
+    /// From the root namespace on, with a trailing slash.
+    pub path: String,
+    /// Whose it is.
+    #[serde(default, skip_serializing_if = "Namespace::is_root")]
+    pub namespace: Namespace,
+    /// Of a namespace's `sys/` mount: how that namespace is.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) state: State,
+    /// Log index of its last write.
+    #[serde(skip)]
+    written_at: u64,
+    /// Names its storage: `logical/<uuid>`.
+    pub uuid: String,
+    /// `<type>_<8 hex>`.
+    pub accessor: String,
+    /// Engine.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// For people.
+    pub description: String,
+    /// Kept for clients that set it. DR replication copies local mounts too, as in Vault.
+    pub local: bool,
+    /// Whether the HSM wraps what the engine declares.
+    pub seal_wrap: bool,
+    /// `None`: it follows the cluster's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) seal_wrap_mode: Option<seal_wrap::Mode>,
+    /// The cluster's default as of the last time that it followed it.
+    #[serde(default, skip_serializing_if = "seal_wrap::Mode::is_envelope")]
+    inherited_seal_wrap_mode: seal_wrap::Mode,
+    /// `None`: its values have always had the same layer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) seal_wrap_changed: Option<seal_wrap::Changed>,
+    /// Kept for clients that set it.
+    pub external_entropy_access: bool,
+    /// Engine options, `version` for one.
+    pub options: Option<BTreeMap<String, String>>,
+    /// Tunable settings.
+    pub config: MountConfig,
+    /// Being removed: no longer routed to, its data is going.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tainted: bool,
+    /// What holds where `config` says nothing.
+    #[serde(skip)]
+    pub system: LeaseLimits,
+    #[serde(skip)]
+    timers: RouteTimers,
+}
+
+fn is_default(state: &State) -> bool {
+    *state == State::default()
+}
+
+impl Mount {
+    /// A new mount with fresh identifiers. `path` ends with a slash.
+    #[must_use]
+    pub fn new(path: &str, kind: &str, description: &str) -> Self {
+        let mut random = [0; 32];
+        for half in random.chunks_exact_mut(16) {
+            half.copy_from_slice(uuid::Uuid::new_v4().as_bytes());
+        }
+        let (uuid, accessor) = Self::identifiers(path, kind, &random);
+        Self {
+            version: ENTRY_VERSION,
+            path: path.to_owned(),
+            namespace: Namespace::default(),
+            state: State::default(),
+            written_at: 0,
+            accessor,
+            uuid,
+            kind: kind.to_owned(),
+            description: description.to_owned(),
+            local: false,
+            seal_wrap: false,
+            seal_wrap_mode: None,
+            inherited_seal_wrap_mode: seal_wrap::Mode::Envelope,
+            seal_wrap_changed: None,
+            external_entropy_access: false,
+            options: None,
+            config: MountConfig::default(),
+            tainted: false,
+            system: LeaseLimits::default(),
+            timers: RouteTimers::default(),
+        }
+    }
+
+    /// The same new mount in `namespace`.
+    pub(crate) fn within(mut self, namespace: &Namespace) -> Self {
+        self.path = namespace.full(&self.path);
+        self.namespace = namespace.clone();
+        self
+    }
+
+    /// Its path inside its namespace.
+    pub(crate) fn local_path(&self) -> &str {
+        self.namespace.local(&self.path)
+    }
+
+    /// Has `batch` applied only if the state of this mount is still the same. That of a namespace's `sys/` mount is the namespace's.
+    pub(crate) async fn stays(
+        &self,
+        storage: &Storage,
+        batch: &mut Batch,
+    ) -> Result<(), StorageError> {
+        let is_same = |entry: &Entry| Ok(parse(entry, self.system)?.state == self.state);
+        let path = self.stored_path();
+        let (key, expect) = storage.still(&path, self.written_at, is_same).await?;
+        batch.check_stored(key, expect);
+        Ok(())
+    }
+
+    /// Gives the mount the identifiers that `digest` stands for, the same ones for the same digest.
+    pub fn identify(&mut self, digest: &[u8; 32]) {
+        (self.uuid, self.accessor) = Self::identifiers(self.local_path(), &self.kind, digest);
+    }
+
+    /// UUID and accessor (`<type>_<8 hex>`, `auth_` in front for auth methods) from 32 bytes that nobody can choose.
+    fn identifiers(path: &str, kind: &str, digest: &[u8; 32]) -> (String, String) {
+        let [a, b, c, d, uuid @ .., _, _, _, _, _, _, _, _, _, _, _, _] = *digest;
+        let uuid: [u8; 16] = uuid;
+        let uuid = uuid::Builder::from_random_bytes(uuid).into_uuid();
+        let auth = if path.starts_with(AUTH) { "auth_" } else { "" };
+        let accessor = format!("{auth}{kind}_{}", hex::encode([a, b, c, d]));
+        (uuid.to_string(), accessor)
+    }
+
+    /// Layer of the user data the engine stores. Unless it was [changed](crate::jobs::seal_wrap), what is
+    /// stored without it is refused. Keys that others have left to the server have it in any mount.
+    #[must_use]
+    pub fn data_layer(&self) -> Layer {
+        let is_suspended = self
+            .seal_wrap_changed
+            .is_some_and(|changed| changed.suspended);
+        if self.wants_seal_wrap() && !is_suspended {
+            self.mode().layer()
+        } else {
+            Layer::Barrier
+        }
+    }
+
+    /// Folder of everything the engine stores. The system's own tables have theirs in common.
+    #[must_use]
+    pub fn folder(&self) -> String {
+        self.namespace.stored(match self.kind.as_str() {
+            "system" | "token" => "sys".to_owned(),
+            _ => ["logical/", &self.uuid].concat(),
+        })
+    }
+
+    /// Whether it is an auth method.
+    #[must_use]
+    pub fn is_auth(&self) -> bool {
+        self.local_path().starts_with(AUTH)
+    }
+
+    /// How long what it gives out is valid, if nobody says otherwise.
+    pub(crate) fn lifetime(&self) -> Lifetime {
+        let or = |own, system| if own == 0 { system } else { own };
+        let longest = or(self.config.max_lease_ttl, self.system.longest);
+        Lifetime {
+            default: or(self.config.default_lease_ttl, self.system.default).min(longest),
+            longest,
+            ..Lifetime::default()
+        }
+    }
+
+    /// Whether it keeps versions of secrets.
+    pub(crate) fn is_versioned(&self) -> bool {
+        let version = self.options.as_ref().and_then(|all| all.get("version"));
+        self.kind == "kv" && version.is_some_and(|version| version == "2")
+    }
+
+    /// As its engine sees it.
+    pub(crate) fn facts(&self) -> strongroom_kit::Mount<'_> {
+        let lifetime = self.lifetime();
+        strongroom_kit::Mount {
+            path: &self.path,
+            accessor: &self.accessor,
+            options: self.options.as_ref(),
+            default_lease_ttl: lifetime.default,
+            max_lease_ttl: lifetime.longest,
+            seal_wrap: self.seal_wrap,
+            lockout: self.lockout(),
+        }
+    }
+
+    /// When its users are locked out; `None`: never.
+    fn lockout(&self) -> Option<Lockout> {
+        let usual = Lockout::default();
+        let Some(wanted) = &self.config.user_lockout_config else {
+            return Some(usual);
+        };
+        let or = |wanted: u64, usual: u64| if wanted == 0 { usual } else { wanted };
+        (!wanted.lockout_disable).then(|| Lockout {
+            threshold: or(wanted.lockout_threshold, usual.threshold),
+            duration: or(wanted.lockout_duration, usual.duration),
+            counter_reset: or(wanted.lockout_counter_reset_duration, usual.counter_reset),
+        })
+    }
+
+    /// Fails for a mount that only a newer version can serve. Such a mount is never changed, and its leases stay pending.
+    pub(crate) fn check_supported(&self) -> Result<(), Failure> {
+        if self.is_supported() {
+            return Ok(());
+        }
+        Err(Failure::Unavailable(format!(
+            "the mount of type `{}` was created or changed by a newer version; upgrade this node to use it",
+            self.kind
+        )))
+    }
+
+    /// Whether this version knows its type and its entry.
+    pub(crate) fn is_supported(&self) -> bool {
+        let is_system = matches!(self.kind.as_str(), "system" | "token");
+        (is_system && self.version == ENTRY_VERSION) || self.engine().is_some()
+    }
+
+    /// Its secrets engine or auth method; `None` for `sys/` and `auth/token/`, and if it is not supported.
+    pub(crate) fn engine(&self) -> Option<&'static Endpoints> {
+        if self.version != ENTRY_VERSION {
+            None
+        } else if self.is_auth() {
+            catalog().auth_method(&self.kind)
+        } else {
+            engines::table(&self.kind, self.options.as_ref())
+        }
+    }
+
+    /// Whether the HSM wraps none of its data, and never has.
+    pub(crate) fn was_never_wrapped(&self) -> bool {
+        self.data_layer() == Layer::Barrier && self.seal_wrap_changed.is_none()
+    }
+
+    fn check_size(&self) -> Result<(), MountError> {
+        let said = (&self.path, &self.description, &self.options, &self.config);
+        if serde_json::to_vec(&said).is_ok_and(|json| json.len() <= MAX_SETTINGS) {
+            return Ok(());
+        }
+        Err(MountError::Refused(format!(
+            "the description, options and config of a mount must not exceed {MAX_SETTINGS} bytes in total"
+        )))
+    }
+
+    fn stored_path(&self) -> String {
+        [FOLDER, "/", &self.uuid].concat()
+    }
+}
+
+/// The mounts every cluster starts with.
+pub(crate) fn initial(batch: &mut Batch) {
+    for mount in built_in(&namespaces::ROOT) {
+        put(batch, &mount);
+    }
+    batch.put(VERSION, Vec::new(), Layer::Barrier);
+}
+
+/// The mounts that every namespace has, `sys/` first.
+pub(crate) fn built_in(namespace: &Namespace) -> [Mount; 4] {
+    let mut cubbyhole = Mount::new(
+        "cubbyhole/",
+        "cubbyhole",
+        "per-token private secret storage",
+    );
+    cubbyhole.local = true;
+    let mut system = Mount::new(
+        "sys/",
+        "system",
+        "system endpoints used for control, policy and debugging",
+    );
+    system.seal_wrap = true;
+    system.config.passthrough_request_headers = vec!["Accept".to_owned()];
+    let mut identity = Mount::new("identity/", "identity", "identity store");
+    identity.config.passthrough_request_headers = vec!["Authorization".to_owned()];
+    let mut tokens = Mount::new("auth/token/", "token", "token based credentials");
+    tokens.config.token_type = "default-service".to_owned();
+    [system, cubbyhole, identity, tokens].map(|mount| mount.within(namespace))
+}
+
+#[expect(
+    clippy::expect_used,
+    reason = "strings, numbers and maps keyed by strings always encode; an empty entry would spoil the table"
+)]
+pub(crate) fn put(batch: &mut Batch, mount: &Mount) {
+    let json = serde_json::to_vec(mount).expect("a mount encodes as JSON");
+    batch.put(mount.stored_path(), json, Layer::Barrier);
+}
+
+/// What to do with a mount.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Add or replace it.
+    Write,
+    /// Replace a key/value mount of version 1 by one of version 2, which finds the secrets that are there.
+    Upgrade {
+        /// When.
+        now_ms: u64,
+    },
+    /// Take it out of the table.
+    Remove,
+}
+
+/// The fields that place a mount in the table, which entries of every version have.
+#[derive(Deserialize)]
+struct Placement {
+    path: String,
+    #[serde(default)]
+    namespace: Namespace,
+    uuid: String,
+    accessor: String,
+    #[serde(rename = "type")]
+    kind: String,
+}
+
+/// Stands in for an entry that this version cannot read, so that its path stays taken and other mounts keep working.
+fn placeholder(entry: &[u8]) -> Option<Mount> {
+    let found: Placement = serde_json::from_slice(entry).ok()?;
+    // These take part in the requests to every other mount.
+    if matches!(found.kind.as_str(), "system" | "token" | "identity") {
+        return None;
+    }
+    let blank = Mount::new(&found.path, &found.kind, "");
+    Some(Mount {
+        version: UNREADABLE,
+        namespace: found.namespace,
+        uuid: found.uuid,
+        accessor: found.accessor,
+        ..blank
+    })
+}
+
+fn parse(entry: &Entry, limits: LeaseLimits) -> Result<Mount, StorageError> {
+    let mut mount = strongroom_kit::record::decode::<Mount>(&entry.value)
+        .ok()
+        .filter(|mount| mount.version == ENTRY_VERSION)
+        .or_else(|| placeholder(&entry.value))
+        .ok_or(StorageError::Malformed("mount"))?;
+    mount.system = limits;
+    mount.written_at = entry.mod_index;
+    Ok(mount)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mount_says_how_long_things_are_valid_or_else_the_system_does() {
+        let mut mount = Mount::new("kv/", "kv", "");
+        mount.system = LeaseLimits {
+            default: 10,
+            longest: 100,
+        };
+        for (own, wanted) in [
+            ((0, 0), (10, 100)),
+            ((20, 0), (20, 100)),
+            ((0, 5), (5, 5)),
+            ((50, 500), (50, 500)),
+        ] {
+            (mount.config.default_lease_ttl, mount.config.max_lease_ttl) = own;
+            let got = mount.lifetime();
+            assert_eq!((got.default, got.longest), wanted, "{own:?}");
+        }
+    }
+}

@@ -1,0 +1,622 @@
+//! The mount table in memory, and how it follows the stored one.
+//!
+//! Invariant: a table shares all that is unchanged with the one before it, so a change costs about the same among ten mounts and ten thousand.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, OnceLock},
+    time::Instant,
+};
+
+use arc_swap::ArcSwap;
+use rpds::RedBlackTreeMapSync as Map;
+use strongroom_kit::{Feature, Kept};
+use tokio::{sync::Mutex, task::coop::consume_budget};
+
+use super::{
+    Change, ENTRY_VERSION, FOLDER, LeaseLimits, Mount, MountRows, VERSION, changes, parse, put,
+    queue::{Queue, Turn},
+};
+use crate::state::catalog::catalog;
+use crate::{
+    audit,
+    message::error::ApiError,
+    ports::{Expect, RequestId, StoreError, replication::DrRole},
+    state::{import::Import, namespaces::Namespace, quotas::Quotas, web::Web},
+    storage::{Batch, Layer, Storage, StorageError},
+};
+
+/// Where settings are stored that every request depends on: audit devices, quotas, and what browsers may do.
+const SETTINGS: [&str; 3] = ["sys/audit", "sys/quotas", "sys/web"];
+/// Attempts at a change that others keep overtaking.
+const ATTEMPTS: usize = 16;
+
+/// Every mount, and some settings, as of one version: what every request needs to know.
+#[derive(Clone, Debug, Default)]
+pub struct MountTable {
+    /// Log index of the last change.
+    pub version: u64,
+    /// The cluster's role when the table was read.
+    role: DrRole,
+    /// By full path, of all namespaces.
+    pub mounts: Map<String, Arc<Mount>>,
+    by_uuid: Map<String, Arc<Mount>>,
+    by_accessor: Map<String, Arc<Mount>>,
+    /// By the ID of their namespace, and then by full path.
+    by_namespace: Map<(String, String), Arc<Mount>>,
+    /// Those whose engine has periodic work, by UUID.
+    periodic: Map<String, Arc<Mount>>,
+    /// How many there are under each first segment of a path.
+    counts: Map<String, usize>,
+    /// As `namespaces`, by the namespace's ID.
+    namespace_ids: Map<String, Arc<Mount>>,
+    /// The number that the next change gets in the [record](changes); `None` below feature level 2.
+    pub(super) next_number: Option<u64>,
+    /// The `sys/` mount of each namespace but the root, by the namespace's path.
+    pub(crate) namespaces: Map<String, Arc<Mount>>,
+    /// What is stored about auditing, and the log index of its last write.
+    pub(crate) audit: (u64, Arc<audit::Table>),
+    /// The same about quotas.
+    pub(crate) quotas: (u64, Arc<Quotas>),
+    /// The same about browsers.
+    pub(crate) web: (u64, Arc<Web>),
+    /// The state of the import, and the log index of its last write.
+    pub(crate) import: (u64, Arc<Import>),
+}
+
+impl MountTable {
+    /// The mount that answers for `path` (without the leading `/v1/`), and the path inside it.
+    #[must_use]
+    pub fn route<'p>(&self, path: &'p str) -> Option<(&Arc<Mount>, &'p str)> {
+        match self.holder(path) {
+            Some(found) => Some(found),
+            None => Some((self.mounts.get(&[path, "/"].concat())?, "")),
+        }
+    }
+
+    fn is_as_of(&self, version: u64, role: DrRole) -> bool {
+        self.version == version && version != 0 && self.role == role
+    }
+
+    /// The mount whose path begins `path`, and the rest.
+    fn holder<'p>(&self, path: &'p str) -> Option<(&Arc<Mount>, &'p str)> {
+        memchr::memchr_iter(b'/', path.as_bytes()).find_map(|at| {
+            let (folder, inside) = path.split_at_checked(at + 1)?;
+            Some((self.mounts.get(folder)?, inside))
+        })
+    }
+
+    /// The mounts at and below `folder`, in the order of their paths.
+    pub(crate) fn below<'t>(
+        &'t self,
+        folder: &str,
+    ) -> impl Iterator<Item = &'t Arc<Mount>> + use<'t> {
+        let folder = folder.to_owned();
+        let after = self.mounts.range(folder.clone()..);
+        let below = after.take_while(move |(path, _)| path.starts_with(&folder));
+        below.map(|(_, mount)| mount)
+    }
+
+    /// The mount with this UUID, also while it is being removed.
+    pub(crate) fn with_uuid(&self, uuid: &str) -> Option<&Arc<Mount>> {
+        self.by_uuid.get(uuid)
+    }
+
+    /// The mount with this accessor, in any namespace.
+    pub(crate) fn with_accessor(&self, accessor: &str) -> Option<&Arc<Mount>> {
+        self.by_accessor.get(accessor)
+    }
+
+    /// The mounts of one namespace, without those of the namespaces below it, in the order of their paths.
+    pub(crate) fn own<'t>(
+        &'t self,
+        namespace: &'t Namespace,
+    ) -> impl Iterator<Item = &'t Arc<Mount>> {
+        let first = (namespace.id().to_owned(), String::new());
+        let mounts = self.by_namespace.range(first..).map(|(_, mount)| mount);
+        mounts.take_while(move |mount| mount.namespace == *namespace)
+    }
+
+    /// The mounts whose engine has periodic work.
+    pub(crate) fn periodic(&self) -> impl Iterator<Item = &Arc<Mount>> {
+        self.periodic.values()
+    }
+
+    /// How many mounts have a path that begins with this segment.
+    pub(crate) fn count_under(&self, segment: &str) -> usize {
+        self.counts.get(segment).copied().unwrap_or_default()
+    }
+
+    /// The namespace with this ID, unless it is the root.
+    pub(crate) fn namespace_with_id(&self, id: &str) -> Option<&Namespace> {
+        self.namespace_ids.get(id).map(|system| &system.namespace)
+    }
+
+    /// A table of `mounts`, which have different UUIDs, that is not read from storage.
+    pub(crate) fn detached(mounts: impl Iterator<Item = Mount>) -> Self {
+        let mut table = Self::default();
+        mounts.for_each(|mount| table.insert(mount));
+        table
+    }
+
+    /// Adds a mount whose UUID is not in the table.
+    fn insert(&mut self, mount: Mount) {
+        let mount = Arc::new(mount);
+        let id = mount.namespace.id().to_owned();
+        if mount.kind == "system" && !mount.namespace.is_root() {
+            self.namespaces
+                .insert_mut(mount.namespace.path().to_owned(), Arc::clone(&mount));
+            self.namespace_ids
+                .insert_mut(id.clone(), Arc::clone(&mount));
+        }
+        if mount.engine().is_some_and(|it| it.every().is_some()) {
+            self.periodic
+                .insert_mut(mount.uuid.clone(), Arc::clone(&mount));
+        }
+        let segment = first_segment(&mount.path);
+        let count = self.count_under(segment) + 1;
+        self.counts.insert_mut(segment.to_owned(), count);
+        self.by_namespace
+            .insert_mut((id, mount.path.clone()), Arc::clone(&mount));
+        self.by_uuid
+            .insert_mut(mount.uuid.clone(), Arc::clone(&mount));
+        self.by_accessor
+            .insert_mut(mount.accessor.clone(), Arc::clone(&mount));
+        self.mounts.insert_mut(mount.path.clone(), mount);
+    }
+
+    fn remove(&mut self, uuid: &str) {
+        let Some(mount) = self.with_uuid(uuid).cloned() else {
+            return;
+        };
+        let id = mount.namespace.id();
+        if mount.kind == "system" {
+            self.namespaces.remove_mut(mount.namespace.path());
+            self.namespace_ids.remove_mut(id);
+        }
+        self.periodic.remove_mut(uuid);
+        let segment = first_segment(&mount.path);
+        match self.count_under(segment) {
+            0 | 1 => {
+                self.counts.remove_mut(segment);
+            }
+            count => self.counts.insert_mut(segment.to_owned(), count - 1),
+        }
+        self.by_namespace
+            .remove_mut(&(id.to_owned(), mount.path.clone()));
+        self.by_uuid.remove_mut(uuid);
+        self.by_accessor.remove_mut(&mount.accessor);
+        self.mounts.remove_mut(&mount.path);
+    }
+
+    /// Of a namespace that is being deleted, all mounts but `sys/` go out of routing. Only the namespaces of the `reloaded` mounts can
+    /// have such mounts left.
+    fn taint_deleted(&mut self, reloaded: &BTreeSet<String>) {
+        let deleted: BTreeSet<_> = reloaded
+            .iter()
+            .filter_map(|uuid| self.system_of(&self.with_uuid(uuid)?.namespace))
+            .filter(|system| system.state.tainted)
+            .map(|system| system.namespace.path())
+            .collect();
+        let inside: Vec<_> = deleted
+            .into_iter()
+            .flat_map(|folder| self.below(folder))
+            .filter(|mount| mount.kind != "system" && !mount.tainted)
+            .map(|mount| Mount::clone(mount))
+            .collect();
+        for mount in inside {
+            self.remove(&mount.uuid);
+            self.insert(Mount {
+                tainted: true,
+                ..mount
+            });
+        }
+    }
+
+    /// Has `batch` applied only if no mount has changed since.
+    pub(crate) fn stays(&self, batch: &mut Batch) {
+        let expect = match self.version {
+            0 => Expect::Absent,
+            version => Expect::ModIndex(version),
+        };
+        batch.check(VERSION, expect);
+    }
+
+    /// Adds to `batch` that some mounts are written and some removed, if no mount has changed since.
+    pub(crate) fn rewrite(
+        &self,
+        written: &[&Mount],
+        removed: &[&Mount],
+        batch: &mut Batch,
+    ) -> Result<(), StorageError> {
+        for mount in written {
+            if mount.version != ENTRY_VERSION {
+                return Err(StorageError::Malformed("mount"));
+            }
+            put(batch, mount);
+        }
+        batch.deletes(removed.iter().map(|mount| mount.stored_path()));
+        let all = written.iter().chain(removed);
+        self.stays(batch);
+        changes::note(self, all.map(|mount| mount.uuid.clone()).collect(), batch)
+    }
+
+    /// Whether another mount has the accessor of `new`. Accessors are short, and quotas and engines' connections go by them.
+    pub(crate) fn has_accessor_of(&self, new: &Mount) -> bool {
+        self.with_accessor(&new.accessor)
+            .is_some_and(|mount| mount.uuid != new.uuid)
+    }
+
+    /// The mount that `path` would collide with.
+    #[must_use]
+    pub fn conflict(&self, path: &str) -> Option<&Arc<Mount>> {
+        let around = self.holder(path).map(|(mount, _)| mount);
+        around.or_else(|| self.below(path).next())
+    }
+}
+
+fn first_segment(path: &str) -> &str {
+    path.split_once('/').map_or(path, |(first, _)| first)
+}
+
+/// Why a mount was not changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MountError {
+    /// The text is for the caller.
+    #[error("{0}")]
+    Refused(String),
+    /// See [`StorageError`].
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+impl From<MountError> for ApiError {
+    fn from(error: MountError) -> Self {
+        match error {
+            MountError::Refused(why) => Self::BadRequest(why),
+            MountError::Storage(error) => error.into(),
+        }
+    }
+}
+
+/// The table in memory, read again when its version has changed.
+#[derive(Default)]
+pub struct Mounts {
+    table: ArcSwap<MountTable>,
+    /// Stored key of [`VERSION`], which every request asks for.
+    version_key: OnceLock<Vec<u8>>,
+    limits: LeaseLimits,
+    queue: Queue,
+    /// Held while the table is reloaded, so that concurrent requests do it once.
+    reloading: Mutex<()>,
+}
+
+impl Mounts {
+    /// A table that is read when it is first asked for.
+    #[must_use]
+    pub fn new(limits: LeaseLimits) -> Self {
+        Self {
+            limits,
+            ..Self::default()
+        }
+    }
+
+    /// What holds where a mount says nothing.
+    pub(crate) fn limits(&self) -> LeaseLimits {
+        self.limits
+    }
+
+    /// The table as of this node's state; linearize first.
+    pub async fn current(&self, storage: &Storage) -> Result<Arc<MountTable>, StorageError> {
+        let version = self.version(storage).await?;
+        let cached = self.table.load_full();
+        if cached.is_as_of(version, storage.barrier().dr_role()) {
+            return Ok(cached);
+        }
+        Box::pin(self.read_anew(storage)).await
+    }
+
+    async fn read_anew(&self, storage: &Storage) -> Result<Arc<MountTable>, StorageError> {
+        let _reloading = self.reloading.lock().await;
+        let mut version = self.version(storage).await?;
+        // Another request may have been quicker.
+        let cached = self.table.load_full();
+        let role = storage.barrier().dr_role();
+        if cached.is_as_of(version, role) {
+            return Ok(cached);
+        }
+        // Each of its mounts is as of its version or later, so an attempt continues the one before it.
+        let mut table = MountTable::clone(&cached);
+        let mut reloaded = BTreeSet::new();
+        for _ in 0..ATTEMPTS {
+            // Replicated changes name the log indexes of another cluster.
+            let is_continued = table.role == role && !role.is_secondary();
+            let known = if is_continued { table.version } else { 0 };
+            let missed = changes::since(storage, known).await?;
+            let uuids = match missed.uuids {
+                Some(uuids) => uuids,
+                None => {
+                    table = MountTable::default();
+                    storage.list(FOLDER).await?.into_iter().collect()
+                }
+            };
+            self.reload(storage, &mut table, &cached, &uuids).await?;
+            reloaded.extend(uuids);
+            (table.version, table.role) = (version, role);
+            table.audit = read_settings(storage, &cached.audit).await?;
+            table.quotas = read_settings(storage, &cached.quotas).await?;
+            table.web = read_settings(storage, &cached.web).await?;
+            table.import = read_settings(storage, &cached.import).await?;
+            version = self.version(storage).await?;
+            // Only what was read without a change in between is a table that existed.
+            if version == table.version {
+                let may_number = storage.feature_level() >= Feature::VaultSettings.level();
+                let next_number = missed.last_number.and_then(|last| last.checked_add(1));
+                table.next_number = next_number.or(may_number.then_some(1));
+                table.taint_deleted(&reloaded);
+                let table = Arc::new(table);
+                self.table.store(Arc::clone(&table));
+                return Ok(table);
+            }
+        }
+        Err(StoreError::Busy.into())
+    }
+
+    /// Replaces the mounts with these `uuids` in `table` by what is stored. `cached` is the table in use.
+    async fn reload(
+        &self,
+        storage: &Storage,
+        table: &mut MountTable,
+        cached: &MountTable,
+        uuids: &BTreeSet<String>,
+    ) -> Result<(), StorageError> {
+        // All of them first: one may have taken another's path.
+        for uuid in uuids {
+            table.remove(uuid);
+        }
+        for uuid in uuids {
+            consume_budget().await;
+            let path = format!("{FOLDER}/{uuid}");
+            let Some(entry) = storage.get(&path, Layer::Barrier).await? else {
+                continue;
+            };
+            let mut mount = parse(&entry, self.limits)?;
+            if let Some(earlier) = cached.with_uuid(uuid) {
+                mount.keep_timers(earlier);
+                if earlier.data_layer().is_cached() && !mount.data_layer().is_cached() {
+                    storage.forget_unwrapped();
+                }
+            }
+            table.insert(mount);
+        }
+        Ok(())
+    }
+
+    /// The table as this node knew it last: for what makes no difference if it is old.
+    pub(crate) fn known(&self) -> Arc<MountTable> {
+        self.table.load_full()
+    }
+
+    /// Log index of the last change; 0 before the first.
+    async fn version(&self, storage: &Storage) -> Result<u64, StorageError> {
+        let key = self.version_key(storage)?;
+        Ok(storage.mod_index(key).await?.unwrap_or(0))
+    }
+
+    /// Stored key whose last write is the last change of the table: [`MountTable::version`] is its log index.
+    pub fn version_key(&self, storage: &Storage) -> Result<&[u8], StorageError> {
+        Ok(match self.version_key.get() {
+            Some(key) => key,
+            None => {
+                let key = storage.stored_key(VERSION)?;
+                self.version_key.get_or_init(|| key)
+            }
+        })
+    }
+
+    /// Waits behind all earlier changes of the table. Not for a caller of [`Mounts::change`], which waits itself.
+    pub(crate) async fn turn(&self) -> Turn<'_> {
+        self.queue.turn().await
+    }
+
+    /// Decides a change on the current table and commits it, after all earlier ones; again if another node's came first.
+    ///
+    /// `decide` gives the mount to write and whether to remove it instead; `None` changes nothing. Success says that the change
+    /// has been made once, not that the table still has it: `request_id` may be that of a repetition, which changes nothing.
+    pub async fn change(
+        &self,
+        storage: &Storage,
+        request_id: &RequestId,
+        deadline: Instant,
+        decide: impl Fn(&MountTable) -> Result<Option<(Mount, Change)>, MountError>,
+    ) -> Result<(), MountError> {
+        let mut request_id = request_id.clone();
+        let _turn = self.turn().await;
+        for _ in 0..ATTEMPTS {
+            let table = self.current(storage).await?;
+            let decided = decide(&table)?;
+            if let Some((mount, _)) = &decided
+                && let Some(stored) = table.with_uuid(&mount.uuid)
+            {
+                let supported = stored.check_supported();
+                supported.map_err(|error| MountError::Refused(error.to_string()))?;
+            }
+            if let Some((mount, _)) = decided.as_ref().filter(|(mount, _)| !mount.tainted) {
+                mount.check_size()?;
+            }
+            let mut batch = Batch::default();
+            table.stays(&mut batch);
+            match &decided {
+                Some((mount, Change::Write)) => put(&mut batch, mount),
+                Some((mount, Change::Upgrade { now_ms })) => {
+                    put(&mut batch, mount);
+                    let rows = MountRows::new(storage, mount);
+                    let mut write = catalog().kv_upgrade(*now_ms);
+                    if let Some(value) = &mut write.value {
+                        let layer = rows.layer(write.wrapped);
+                        batch.put(rows.at(&write.path), std::mem::take(&mut **value), layer);
+                    }
+                }
+                Some((mount, Change::Remove)) => {
+                    batch.delete(mount.stored_path());
+                }
+                // Committed all the same: a late copy of the request must not find anything to change either.
+                None => {}
+            }
+            if let Some((mount, _)) = &decided {
+                changes::note(&table, vec![mount.uuid.clone()], &mut batch)?;
+            }
+            match storage.commit(batch, &request_id, deadline).await {
+                Ok(_) => return Ok(()),
+                Err(StorageError::Store(StoreError::CheckFailed)) => {
+                    request_id = request_id.again();
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(StorageError::Store(StoreError::Busy).into())
+    }
+}
+
+/// Settings of one kind, if they are not as they were `known`.
+async fn read_settings<T: Kept + Default>(
+    storage: &Storage,
+    known: &(u64, Arc<T>),
+) -> Result<(u64, Arc<T>), StorageError> {
+    let path = format!("sys/{}", T::FOLDER);
+    let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
+        return Ok((0, Arc::default()));
+    };
+    if stored.mod_index == known.0 {
+        return Ok(known.clone());
+    }
+    let settings = strongroom_kit::record::decode(&stored.value);
+    let settings = settings.map_err(|_| StorageError::Malformed(T::FOLDER))?;
+    Ok((stored.mod_index, Arc::new(settings)))
+}
+
+/// Adds to a batch, if it changes settings, what makes every node look at them.
+pub(crate) fn follow_settings(table: &MountTable, batch: &mut Batch) -> Result<(), ApiError> {
+    if !SETTINGS.iter().any(|path| batch.writes(path)) {
+        return Ok(());
+    }
+    Ok(table.rewrite(&[], &[], batch)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::namespaces;
+
+    fn table(paths: &[&str]) -> MountTable {
+        let mut table = MountTable::default();
+        for path in paths {
+            table.insert(Mount::new(path, "kv", ""));
+        }
+        table
+    }
+
+    #[test]
+    fn a_removed_mount_is_found_only_in_the_older_table() {
+        let old = table(&["a/", "b/"]);
+        let (mount, _) = old.route("a/x").unwrap();
+        let mut new = old.clone();
+        new.remove(&mount.uuid);
+        for (table, is_there) in [(&old, true), (&new, false)] {
+            let found = [
+                table.conflict("a/"),
+                table.with_uuid(&mount.uuid),
+                table.with_accessor(&mount.accessor),
+            ];
+            assert_eq!(found.map(|found| found.is_some()), [is_there; 3]);
+            assert!(table.route("b/x").is_some());
+        }
+    }
+
+    #[test]
+    fn routes_to_the_mount_that_holds_the_path() {
+        let table = table(&["kv/", "kv-a/", "sys/", "team/kv/"]);
+        for (path, want) in [
+            ("kv/app", Some(("kv/", "app"))),
+            ("kv/a/b", Some(("kv/", "a/b"))),
+            ("kv", Some(("kv/", ""))),
+            ("kv/", Some(("kv/", ""))),
+            ("kv-a/x", Some(("kv-a/", "x"))),
+            ("kv-b/x", None),
+            ("team/kv/x", Some(("team/kv/", "x"))),
+            ("team/other", None),
+            ("team", None),
+            ("zzz/x", None),
+            ("", None),
+        ] {
+            let got = table
+                .route(path)
+                .map(|(m, inside)| (m.path.as_str(), inside));
+            assert_eq!(got, want, "{path:?}");
+        }
+    }
+
+    #[test]
+    fn paths_inside_or_around_a_mount_conflict() {
+        let table = table(&["team/kv/"]);
+        for (path, conflicts) in [
+            ("team/kv/", true),
+            ("team/", true),
+            ("team/kv/sub/", true),
+            ("team/kv2/", false),
+            ("other/", false),
+        ] {
+            assert_eq!(table.conflict(path).is_some(), conflicts, "{path}");
+        }
+    }
+
+    #[test]
+    fn indexes_follow_insertions_and_removals() {
+        let mut table = table(&["kv/"]);
+        let child = |parent: &Namespace, name: &str| parent.child(name, format!("id-{name}"));
+        let root = &namespaces::ROOT;
+        let [a, a_x, a0] = ["a", "a-x", "a0"].map(|name| child(root, name));
+        let inner = child(&a, "inner");
+        let pki = Mount::new("pki/", "pki", "").within(&inner);
+        table.insert(pki.clone());
+        for namespace in [&a, &a_x, &a0, &inner] {
+            for mount in super::super::built_in(namespace) {
+                table.insert(mount);
+            }
+        }
+        let children = |table: &MountTable, parent: &Namespace| -> Vec<Namespace> {
+            let systems = table.children(parent);
+            systems.map(|system| system.namespace.clone()).collect()
+        };
+        let counts = |table: &MountTable| {
+            let own = [root, &a, &inner].map(|namespace| table.own(namespace).count());
+            (own, table.count_under("a"), table.periodic().count())
+        };
+        assert_eq!(children(&table, root), [a_x, a.clone(), a0]);
+        assert_eq!(children(&table, &a), std::slice::from_ref(&inner));
+        assert_eq!(table.namespace_with_id("id-inner"), Some(&inner));
+        assert_eq!(counts(&table), ([1, 4, 5], 9, 1));
+
+        let system = table.system_of(&inner).unwrap().uuid.clone();
+        table.remove(&pki.uuid);
+        table.remove(&system);
+        assert!(children(&table, &a).is_empty());
+        assert_eq!(table.namespace_with_id("id-inner"), None);
+        assert_eq!(counts(&table), ([1, 4, 3], 7, 0));
+    }
+
+    #[test]
+    fn a_tenants_mounts_count_together() {
+        let paths: Vec<_> = (0..4095).map(|number| format!("a/b/{number}/")).collect();
+        let table = table(&paths.iter().map(String::as_str).collect::<Vec<_>>());
+        for (path, more, fits) in [
+            ("a", 1, true),
+            ("a", 2, false),
+            ("a/c", 4, false),
+            ("ab", 4, true),
+        ] {
+            let namespace = namespaces::ROOT.child(path, "id".to_owned());
+            assert_eq!(table.check_room(&namespace, more).is_ok(), fits, "{path}");
+        }
+    }
+}

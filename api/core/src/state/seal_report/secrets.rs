@@ -1,0 +1,95 @@
+//! Which values of a mount are secrets, by their paths: those that its engine writes with seal wrap.
+//!
+//! `api/tests/endpoints/seal_report.rs` compares this table with what every endpoint writes, and a test here with the schema.
+
+/// The mount types, what their secrets are, and the folders that hold them.
+#[rustfmt::skip]
+const SECRETS: &[(&[&str], &str, &[&str])] = &[
+    (&["approle"],     "roles and secret IDs",            &["settings", "secret-id"]),
+    (&["aws"],         "credentials and role tag keys",   &["client", "imported-role-tag-key", "role-tag-key"]),
+    (&["azure"],       "client secret",                   &["client-secret"]),
+    (&["database"],    "database credentials",            &["config", "static-role"]),
+    (&["gcp"],         "service account key",             &["credentials"]),
+    (&["identity"],    "MFA and OIDC keys",               &["mfa-key", "oidc-client", "oidc-key"]),
+    (&["jwt", "oidc"], "client secret and state key",     &["config", "state-key"]),
+    (&["kubernetes"],  "reviewer token",                  &["config"]),
+    (&["ldap"],        "bind credentials",                &["config", "pending-bindpass"]),
+    (&["pki"],         "CA and ACME keys",                &["secret"]),
+    (&["rabbitmq"],    "broker credentials",              &["config/connection"]),
+    (&["ssh"],         "CA keys",                         &["issuer-key"]),
+    (&["system"],      "PINs of managed keys",            &["managed-key"]),
+    (&["totp"],        "TOTP keys",                       &["key"]),
+    (&["transit"],     "transit keys",                    &["archive", "wrapping-key"]),
+    (&["userpass"],    "password hashes",                 &["user"]),
+];
+
+/// The secrets of one type of mount.
+#[derive(Clone, Copy)]
+pub(super) enum Secrets {
+    /// Everything but the metadata of version 2, which is under `./`.
+    KeyValue,
+    /// What they are, and their folders.
+    Folders(&'static str, &'static [&'static str]),
+}
+
+impl Secrets {
+    pub(super) fn of(kind: &str) -> Self {
+        if matches!(kind, "kv" | "generic" | "cubbyhole") {
+            return Self::KeyValue;
+        }
+        match SECRETS.iter().find(|(kinds, ..)| kinds.contains(&kind)) {
+            Some((_, name, folders)) => Self::Folders(name, folders),
+            None => Self::Folders("secrets", &[]),
+        }
+    }
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::KeyValue => "secrets",
+            Self::Folders(name, _) => name,
+        }
+    }
+
+    /// `path` is relative to the mount's folder.
+    pub(super) fn contain(self, path: &str) -> bool {
+        match self {
+            Self::KeyValue => !is_in(path, ".") || is_in(path, "./versions"),
+            Self::Folders(_, folders) => folders.iter().any(|folder| is_in(path, folder)),
+        }
+    }
+}
+
+/// Whether `path` is `folder` or lies below it.
+pub(super) fn is_in(path: &str, folder: &str) -> bool {
+    let rest = path.strip_prefix(folder);
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, path::Path};
+
+    use super::*;
+
+    /// Covers the records that no request of the endpoint tests leaves behind.
+    #[test]
+    fn every_wrapped_record_of_the_schema_is_listed() {
+        let schema = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../node/schema");
+        let mut wrapped = Vec::new();
+        for level in 1..=strongroom_kit::feature::MAX_LEVEL {
+            let text = fs::read_to_string(schema.join(format!("level-{level}.txt"))).unwrap();
+            let sections = text.split("\n[");
+            for section in sections.filter(|section| section.contains("\nwrapped = true")) {
+                let (_, rest) = section.split_once("\nfolder = \"").unwrap();
+                wrapped.push(rest.split('"').next().unwrap().to_owned());
+            }
+        }
+        // Those inside the folder `secret` of PKI.
+        wrapped.retain(|folder| !folder.starts_with("secret/"));
+        wrapped.sort_unstable();
+        let listed = SECRETS.iter().flat_map(|(_, _, folders)| *folders);
+        let mut listed: Vec<_> = listed.copied().collect();
+        listed.sort_unstable();
+        assert_eq!(listed, wrapped);
+    }
+}

@@ -1,0 +1,194 @@
+//! Counts of what the cluster stores, for metrics.
+//!
+//! [`Usage`] is cheap, and alerts depend on it. [`Census`] reads every token and the name of every KV secret. Both are paced (`scan.rs`),
+//! and use memory in proportion to the number of series, which is bounded (`tally.rs`).
+
+mod scan;
+mod tally;
+mod tokens;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use strongroom_identity::{ENTITIES, entity_aliases};
+
+use self::scan::Scanner;
+pub use self::tally::{OVERFLOW, Tally};
+pub(crate) use self::tokens::ttl_label;
+use super::{
+    core::Core,
+    leases::{self, Debt},
+    mounts::{Mount, MountTable},
+    rights::POLICIES,
+    token::{ACCESSORS, DEFAULT_POLICY, LEASES},
+};
+use crate::state::catalog::catalog;
+use crate::{message::error::ApiError, storage::StorageError};
+
+/// The numbers of leases, tokens, entities and mounts.
+#[derive(Debug)]
+pub struct Usage {
+    /// Leases of service tokens and of secrets.
+    pub leases: usize,
+    /// As `sys/leases/count` has them, in all namespaces; `None`: one cannot be read.
+    pub irrevocable_leases: Option<usize>,
+    /// Entities in all namespaces.
+    pub entities: usize,
+    /// The gauges that have labels.
+    pub gauges: [Tally; 3],
+}
+
+impl Usage {
+    /// Counts in this node's state. It takes time in proportion to the result, and decrypts only pending revocations.
+    ///
+    /// # Errors
+    /// Those of storage.
+    pub async fn count(core: &Core, now_ms: u64, max_series: usize) -> Result<Self, ApiError> {
+        let storage = core.storage();
+        let table = core.mounts().current(storage).await?;
+        table.import.1.require_complete()?;
+        let mut scanner = Scanner::new(storage);
+        let help = "Service tokens, by namespace";
+        let mut tokens = Tally::new("vault.token.count", &["namespace"], help);
+        let help = "Identity entities, by namespace";
+        let mut entities = Tally::new("vault.identity.entity.count", &["namespace"], help);
+        for store in identity_stores(&table) {
+            let label = store.namespace.metric_label();
+            let folder = store.namespace.stored(ACCESSORS.to_owned());
+            tokens.add(&[&label], scanner.count(&folder).await?);
+            let folder = format!("{}/{ENTITIES}", store.folder());
+            entities.add(&[&label], scanner.count(&folder).await?);
+        }
+        let leases = scanner.count(LEASES).await?;
+        let irrevocable = AtomicUsize::new(0);
+        let count_only = |debt: &Debt| {
+            irrevocable.fetch_add(debt.is_irrevocable(now_ms).into(), Ordering::Relaxed);
+            false
+        };
+        let counted = leases::debts(storage, None, usize::MAX, count_only).await;
+        Ok(Self {
+            leases,
+            irrevocable_leases: counted.ok().map(|_| irrevocable.into_inner()),
+            entities: entities.total(),
+            gauges: [
+                tokens.limited(max_series),
+                entities.limited(max_series),
+                mount_entries(&table),
+            ],
+        })
+    }
+}
+
+/// The gauges that are collected every `usage_gauge_period`.
+#[derive(Debug)]
+pub struct Census {
+    /// Each has at most the requested number of series, and one for the rest.
+    pub gauges: [Tally; 6],
+}
+
+impl Census {
+    /// Counts in this node's state, without the HSM.
+    ///
+    /// # Errors
+    /// Those of storage.
+    pub async fn count(core: &Core, now_ms: u64, max_series: usize) -> Result<Self, ApiError> {
+        let table = core.mounts().current(core.storage()).await?;
+        table.import.1.require_complete()?;
+        let scanner = &mut Scanner::new(core.storage());
+        let [by_auth, by_policy, by_ttl] = tokens::count(scanner, &table, now_ms).await?;
+        let gauges = [
+            by_auth,
+            by_policy,
+            by_ttl,
+            kv_secrets(scanner, &table).await?,
+            aliases(scanner, &table).await?,
+            policies(scanner, &table).await?,
+        ];
+        Ok(Self {
+            gauges: gauges.map(|tally| tally.limited(max_series)),
+        })
+    }
+}
+
+/// The mounts that are not being removed.
+fn mounts(table: &MountTable) -> Vec<&Mount> {
+    let all = table.mounts.values().map(|mount| &**mount);
+    all.filter(|mount| !mount.tainted).collect()
+}
+
+/// Each namespace has one.
+fn identity_stores(table: &MountTable) -> Vec<&Mount> {
+    let mut stores = mounts(table);
+    stores.retain(|mount| mount.local_path() == "identity/");
+    stores
+}
+
+fn mount_entries(table: &MountTable) -> Tally {
+    let name = "vault.core.mount_table.num_entries";
+    let help = "Auth methods and secrets engines in all namespaces";
+    let mut tally = Tally::new(name, &["local", "type"], help);
+    let all = mounts(table);
+    for (is_auth, kind) in [(true, "auth"), (false, "logical")] {
+        for local in [false, true] {
+            let matches = |mount: &&&Mount| (mount.is_auth(), mount.local) == (is_auth, local);
+            tally.add(
+                &[&local.to_string(), kind],
+                all.iter().filter(matches).count(),
+            );
+        }
+    }
+    tally
+}
+
+async fn kv_secrets(scanner: &mut Scanner<'_>, table: &MountTable) -> Result<Tally, StorageError> {
+    let labels = &["mount_point", "namespace"];
+    let mut tally = Tally::new("vault.secret.kv.count", labels, "Secrets in a KV mount");
+    for mount in mounts(table) {
+        if !matches!(mount.kind.as_str(), "kv" | "generic") {
+            continue;
+        }
+        // An upgraded mount keeps a secret where version 1 stored it until that secret is changed.
+        let folder = mount.folder();
+        let version_1 = scanner
+            .count_except(&folder, Some(catalog().kv_internal_folder()))
+            .await?;
+        let version_2 = scanner
+            .count(&format!("{folder}/{}", catalog().kv_metadata_folder()))
+            .await?;
+        let namespace = mount.namespace.metric_label();
+        tally.add(&[mount.local_path(), &namespace], version_1 + version_2);
+    }
+    Ok(tally)
+}
+
+async fn aliases(scanner: &mut Scanner<'_>, table: &MountTable) -> Result<Tally, StorageError> {
+    let labels = &["auth_method", "mount_point", "namespace"];
+    let help = "Entity aliases, by auth method";
+    let mut tally = Tally::new("vault.identity.entity.alias.count", labels, help);
+    for mount in mounts(table) {
+        let store = table.of(&mount.namespace).get("identity/");
+        let Some(store) = store.filter(|_| mount.is_auth()) else {
+            continue;
+        };
+        let folder = format!("{}/{}", store.folder(), entity_aliases(&mount.accessor));
+        let count = scanner.count(&folder).await?;
+        if count > 0 {
+            let namespace = mount.namespace.metric_label();
+            tally.add(&[&mount.kind, mount.local_path(), &namespace], count);
+        }
+    }
+    Ok(tally)
+}
+
+async fn policies(scanner: &mut Scanner<'_>, table: &MountTable) -> Result<Tally, StorageError> {
+    let help = "ACL policies in all namespaces";
+    let mut tally = Tally::new("vault.policy.configured.count", &["policy_type"], help);
+    for Mount { namespace, .. } in identity_stores(table) {
+        let stored = scanner
+            .count(&namespace.stored(POLICIES.to_owned()))
+            .await?;
+        // `default` is stored only once it has been changed.
+        let has_default = tokens::is_stored(scanner.storage, namespace, DEFAULT_POLICY).await?;
+        tally.add(&["acl"], stored + usize::from(!has_default));
+    }
+    Ok(tally)
+}

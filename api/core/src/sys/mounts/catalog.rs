@@ -1,0 +1,230 @@
+//! What there is to use: `sys/plugins/catalog` lists engines and auth methods, `sys/internal/specs/openapi` all endpoints.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use strongroom_kit::{
+    Data, Endpoint, Failure, Keys, Plain, Unsupported, Who, delete, list, read, reference, write,
+};
+
+use crate::state::catalog::catalog;
+use crate::{
+    state::{
+        engines,
+        mounts::{ENGINE_VERSION, Mount},
+    },
+    sys::{At, Sys, Table},
+};
+
+/// Mounts whose endpoints one document has: each takes some ten kilobytes.
+const MOST_MOUNTS: usize = 200;
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        read  ("plugins/catalog",                    all,      "Lists all built-in auth methods, database plugins and secrets engines"),
+        list  ("plugins/catalog/{type}",             of_type,  "Lists the built-in plugins of one type").sudo(),
+        read  ("plugins/catalog/{type}/{name}",      one,      "Reads the catalog entry of a built-in plugin").sudo(),
+        write ("plugins/catalog/{type}/{name}",      register, "Returns an error: external plugins are not supported").sudo().unlisted(),
+        delete("plugins/catalog/{type}/{name}",      register, "Returns an error: external plugins are not supported").sudo().unlisted(),
+        read  ("experiments",                        trials,   "Lists the experimental features, of which there are none"),
+        read  ("internal/specs/openapi",             openapi,  "Returns an OpenAPI document for the mounts that the calling token has access to").who(Who::Visitor)
+            .unsupported(&[Unsupported::ignored("context", "operation IDs have no suffix")]),
+    ]
+}
+
+/// By type, in Vault's order.
+fn plugins_by_type() -> [(&'static str, Vec<&'static str>); 3] {
+    let auth: BTreeSet<_> = catalog().auth_methods().into_iter().collect();
+    let kinds = catalog().engines();
+    // Both versions of `kv` are one engine. `cubbyhole` is always there, and cannot be enabled.
+    let engines = kinds.iter().map(|(_, table)| table.name);
+    let engines: BTreeSet<_> = engines.filter(|name| *name != "cubbyhole").collect();
+    [
+        ("auth", auth.into_iter().collect()),
+        ("database", catalog().database_plugins()),
+        ("secret", engines.into_iter().collect()),
+    ]
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Catalog {
+    /// The names of the auth methods.
+    auth: Vec<&'static str>,
+    /// The names of the database plugins.
+    database: Vec<&'static str>,
+    /// The names of the secrets engines.
+    secret: Vec<&'static str>,
+    /// The details of every plugin.
+    detailed: Vec<Plugin>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Plugin {
+    /// Always true: every plugin is built in.
+    builtin: bool,
+    /// Always `supported`.
+    deprecation_status: &'static str,
+    /// The name of the plugin.
+    name: &'static str,
+    /// The plugin type: `auth`, `database` or `secret`.
+    r#type: &'static str,
+    /// The version of the plugin.
+    version: &'static str,
+}
+
+async fn all(_: At<'_>, (): ()) -> Result<Data<Catalog>, Failure> {
+    let catalog = plugins_by_type();
+    let detailed = catalog.iter().flat_map(|(kind, names)| {
+        names.iter().map(|name| Plugin {
+            builtin: true,
+            deprecation_status: "supported",
+            name,
+            r#type: kind,
+            version: ENGINE_VERSION,
+        })
+    });
+    let detailed = detailed.collect();
+    let [(_, auth), (_, database), (_, secret)] = catalog;
+    Ok(Data(Catalog {
+        auth,
+        database,
+        secret,
+        detailed,
+    }))
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Which {
+    /// The plugin type.
+    #[schemars(extend("enum" = ["auth", "database", "secret"]))]
+    r#type: String,
+    /// The name of the plugin.
+    #[serde(default)]
+    name: String,
+}
+
+impl Which {
+    fn names(&self) -> Result<Vec<&'static str>, Failure> {
+        let found = plugins_by_type()
+            .into_iter()
+            .find(|(kind, _)| *kind == self.r#type);
+        Ok(found.ok_or(Failure::UnsupportedOperation)?.1)
+    }
+}
+
+async fn of_type(_: At<'_>, which: Which) -> Result<Data<Keys>, Failure> {
+    let names = which.names()?.into_iter().map(str::to_owned);
+    Keys::of(names.collect())
+}
+
+/// The catalog entry of a built-in plugin.
+#[derive(Serialize, JsonSchema)]
+struct Shown {
+    /// Always `null` for a built-in plugin.
+    args: Option<Vec<String>>,
+    /// Always true: every plugin is built in.
+    builtin: bool,
+    /// Always empty for a built-in plugin.
+    command: &'static str,
+    /// Always `supported`.
+    deprecation_status: &'static str,
+    /// The name of the plugin.
+    name: &'static str,
+    /// Always empty for a built-in plugin.
+    sha256: &'static str,
+    /// The version of the plugin.
+    version: &'static str,
+}
+
+async fn one(_: At<'_>, which: Which) -> Result<Data<Shown>, Failure> {
+    let mut names = which.names()?.into_iter();
+    let name = names.find(|name| *name == which.name);
+    Ok(Data(Shown {
+        args: None,
+        builtin: true,
+        command: "",
+        deprecation_status: "supported",
+        name: name.ok_or(Failure::NotFound)?,
+        sha256: "",
+        version: ENGINE_VERSION,
+    }))
+}
+
+async fn register(_: At<'_>, _: strongroom_kit::Any<Which>) -> Result<(), Failure> {
+    Err(Failure::bad(
+        "external plugins are not supported: every secrets engine and auth method is built in",
+    ))
+}
+
+#[derive(Default, Serialize, JsonSchema)]
+struct Trials {
+    /// Always empty: there are no experimental features.
+    available_experiments: Vec<String>,
+    /// Always empty: there are no experimental features.
+    enabled: Vec<String>,
+}
+
+async fn trials(_: At<'_>, (): ()) -> Result<Data<Trials>, Failure> {
+    Ok(Data(Trials::default()))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Form {
+    /// Whether mount paths are replaced by parameters, such as `{kv_mount_path}`.
+    generic_mount_paths: bool,
+}
+
+async fn openapi(cx: At<'_>, form: Form) -> Result<Plain<Map<String, Value>>, Failure> {
+    let core = cx.engine.core()?;
+    let table = core.mounts().current(core.storage()).await?;
+    let caller = cx.engine.asks.as_ref();
+    let is_seen = |mount: &Mount| {
+        !mount.tainted && caller.is_some_and(|caller| caller.standing.sees_mount(&mount.path))
+    };
+    let mounts = table
+        .of(&cx.engine.namespace)
+        .all()
+        .filter(|mount| is_seen(mount));
+    let rows = mounts.take(MOST_MOUNTS).filter_map(|mount| {
+        let path = if form.generic_mount_paths {
+            generic(mount)
+        } else {
+            mount.local_path().to_owned()
+        };
+        let tag = match mount.kind.as_str() {
+            "system" => "system",
+            "identity" => "identity",
+            _ if mount.is_auth() => "auth",
+            _ => "secrets",
+        };
+        let rows = Table::of(mount)?.rows();
+        Some(rows.map(move |row| (path.clone(), tag, row)))
+    });
+    let Value::Object(document) = reference::openapi(rows.flatten()) else {
+        return Err(Failure::Internal(
+            "the OpenAPI document is not a JSON object".to_owned(),
+        ));
+    };
+    Ok(Plain(document))
+}
+
+/// Vault's: `kv/` is `{kv_mount_path}/`, and what is at the same place everywhere stays.
+fn generic(mount: &Mount) -> String {
+    if matches!(
+        mount.kind.as_str(),
+        "system" | "token" | "cubbyhole" | "identity"
+    ) {
+        return mount.local_path().to_owned();
+    }
+    let (folder, name) = match mount.local_path().strip_prefix("auth/") {
+        Some(name) => ("auth/", name),
+        None => ("", mount.local_path()),
+    };
+    let name = name.trim_end_matches('/');
+    let name = name.replace(|character: char| !character.is_ascii_alphanumeric(), "_");
+    format!("{folder}{{{name}_mount_path}}/")
+}

@@ -1,0 +1,678 @@
+//! What clients may say about a mount: decoding and checks of the bodies of enable and tune, in the real server's words.
+
+use std::{collections::BTreeMap, mem::take};
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use strongroom_kit::{
+    Ask as _, duration,
+    fields::{Sent, Texts},
+};
+
+use crate::state::catalog::catalog;
+use crate::{
+    message::{error::ApiError, fields::boolean, path::check_reachable},
+    state::{
+        engines,
+        mounts::{AUTH, Mount, MountConfig, UserLockout, seal_wrap::Mode},
+    },
+};
+
+/// Longest mount path, bytes.
+const MAX_PATH: usize = 512;
+/// Most entries in a list or map of a mount's settings.
+const MAX_ENTRIES: usize = 256;
+/// First segments that mounts may not take.
+const RESERVED: [&str; 5] = ["sys", "auth", "cubbyhole", "identity", "audit"];
+/// Engines that exist once, made at initialization.
+const NOT_MOUNTABLE: [&str; 5] = ["system", "cubbyhole", "identity", "token", "ns_system"];
+
+type Fields = Map<String, Value>;
+
+/// The settings to change on a mount. Omitted fields keep their values.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[expect(
+    dead_code,
+    reason = "for the documentation: the fields are taken as they are sent"
+)]
+#[schemars(extend("required" = ["path"]))]
+pub(super) struct Tuning {
+    /// The path of the mount.
+    path: String,
+    /// Whether the mount's secrets are also encrypted by the HSM (seal wrap). Existing values are converted in the background.
+    /// Disabling it requires `sudo`.
+    seal_wrap: bool,
+    /// How a seal-wrapped mount's secrets are encrypted. With `envelope`, the seal wraps data keys. With `direct`, the HSM encrypts each
+    /// value. With `direct-uncached`, it also decrypts the value for every read. `default` follows `sys/sealwrap/config`. Existing values
+    /// are converted in the background. A weaker mode requires `sudo`.
+    #[schemars(extend("enum" = ["default", "envelope", "direct", "direct-uncached"]))]
+    seal_wrap_mode: String,
+    /// A human-readable description of the mount.
+    description: String,
+    /// Options of the mount's type, such as `version` for `kv`. Omitted keys keep their values.
+    options: BTreeMap<String, String>,
+    /// Must be empty or a built-in version, which contains `+builtin`.
+    plugin_version: String,
+    /// The other tunable settings.
+    #[serde(flatten)]
+    config: MountConfig,
+}
+
+fn refused<T>(why: impl Into<String>) -> Result<T, ApiError> {
+    Err(ApiError::BadRequest(why.into()))
+}
+
+fn wrong_type<T>(field: &str, wanted: &str) -> Result<T, ApiError> {
+    refused(format!(
+        "Field validation failed: error converting input for field \"{field}\": expected {wanted}"
+    ))
+}
+
+/// Whether `path` belongs to the server itself.
+pub(super) fn is_reserved(path: &str) -> bool {
+    let first = path.split('/').next().unwrap_or_default();
+    RESERVED.contains(&first)
+}
+
+/// `path` without trailing slashes, if requests can reach a mount there.
+fn bare_path(path: &str) -> Result<&str, ApiError> {
+    let bare = path.trim_end_matches('/');
+    if bare.is_empty() || bare.len() > MAX_PATH {
+        return refused(format!("a mount path must be 1 to {MAX_PATH} bytes long"));
+    }
+    if bare.split('/').any(|segment| segment.trim().is_empty()) {
+        return refused("a mount path must not contain an empty segment");
+    }
+    check_reachable(bare).or_else(|why| refused(format!("a mount path {why}")))?;
+    Ok(bare)
+}
+
+/// The mount path with exactly one trailing slash.
+pub(crate) fn checked_path(path: &str) -> Result<String, ApiError> {
+    let bare = bare_path(path)?;
+    if is_reserved(bare) {
+        return refused(format!("cannot mount \"{bare}/\""));
+    }
+    Ok(format!("{bare}/"))
+}
+
+/// The same of an auth method, given without `auth/`.
+pub(crate) fn checked_auth_path(path: &str) -> Result<String, ApiError> {
+    Ok([AUTH, bare_path(path)?, "/"].concat())
+}
+
+/// The mount that an enable asks for.
+pub(crate) fn requested(path: &str, fields: &Fields) -> Result<Mount, ApiError> {
+    let mut options = options(fields)?;
+    let kind = kind(fields, &mut options)?;
+    check_options(kind, options.as_ref())?;
+    mount(path, kind, options, fields)
+}
+
+/// The same for an auth method.
+pub(crate) fn requested_auth(path: &str, fields: &Fields) -> Result<Mount, ApiError> {
+    let kind = match text(fields, "type")? {
+        "" | "plugin" => text(fields, "plugin_name")?,
+        name => name,
+    };
+    match kind {
+        "" => return refused("backend type must be specified as a string"),
+        "token" => return refused("token credential backend cannot be instantiated"),
+        kind if catalog().auth_method(kind).is_none() => {
+            return refused(format!("plugin not found in the catalog: {kind}"));
+        }
+        _ => {}
+    }
+    let mut mount = mount(path, kind, options(fields)?, fields)?;
+    if mount.config.token_type.is_empty() {
+        "default-service".clone_into(&mut mount.config.token_type);
+    }
+    Ok(mount)
+}
+
+fn mount(
+    path: &str,
+    kind: &str,
+    options: Option<BTreeMap<String, String>>,
+    fields: &Fields,
+) -> Result<Mount, ApiError> {
+    let mut mount = Mount::new(path, kind, text(fields, "description")?);
+    mount.local = flag(fields, "local")?.unwrap_or(false);
+    mount.seal_wrap = flag(fields, "seal_wrap")?.unwrap_or(false);
+    take_seal_wrap_mode(&mut mount, fields)?;
+    mount.external_entropy_access = flag(fields, "external_entropy_access")?.unwrap_or(false);
+    mount.options = options;
+    match fields.get("config") {
+        None | Some(Value::Null) => {}
+        Some(Value::Object(config)) => {
+            check_plugin_version(kind, config)?;
+            // Where tunable settings are sent when a mount is enabled.
+            take_seal_wrap_mode(&mut mount, config)?;
+            configure(&mut mount.config, config)?;
+        }
+        Some(_) => return wrong_type("config", "an object"),
+    }
+    Ok(mount)
+}
+
+fn take_seal_wrap_mode(mount: &mut Mount, fields: &Fields) -> Result<(), ApiError> {
+    mount.seal_wrap_mode = match text(fields, "seal_wrap_mode")? {
+        "" => return Ok(()),
+        "default" => None,
+        _ if !mount.may_change_seal_wrap() => {
+            return refused("seal_wrap_mode cannot be changed on this mount");
+        }
+        _ if !mount.wants_seal_wrap() => return refused("seal_wrap_mode requires seal_wrap=true"),
+        name => match Mode::named(name) {
+            Some(mode) => Some(mode),
+            None => {
+                return refused(
+                    "seal_wrap_mode must be default, envelope, direct or direct-uncached",
+                );
+            }
+        },
+    };
+    Ok(())
+}
+
+/// Name of the engine; the older `kv-v1` and `kv-v2` say the version in `options`.
+fn kind<'f>(
+    fields: &'f Fields,
+    options: &mut Option<BTreeMap<String, String>>,
+) -> Result<&'f str, ApiError> {
+    let name = match text(fields, "type")? {
+        "" | "plugin" => text(fields, "plugin_name")?,
+        name => name,
+    };
+    let version = match name {
+        "" => return refused("backend type must be specified as a string"),
+        "kv-v1" => "1",
+        "kv-v2" => "2",
+        name if NOT_MOUNTABLE.contains(&name) => {
+            return refused(format!("mount type of \"{name}\" is not mountable"));
+        }
+        name if engines::table(name, None).is_some() => return Ok(name),
+        name => return refused(format!("plugin not found in the catalog: {name}")),
+    };
+    options
+        .get_or_insert_default()
+        .insert("version".to_owned(), version.to_owned());
+    Ok("kv")
+}
+
+/// Checks what the engine makes of its options.
+fn check_options(kind: &str, options: Option<&BTreeMap<String, String>>) -> Result<(), ApiError> {
+    let version = options.and_then(|options| options.get("version"));
+    match (kind, version.map(String::as_str)) {
+        ("kv", Some(other)) if !matches!(other, "" | "0" | "1" | "2") => {
+            refused(format!("kv version \"{other}\" is unknown"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// `options` as text: absent is an empty map and `null` none, as the real server keeps them apart.
+fn options(fields: &Fields) -> Result<Option<BTreeMap<String, String>>, ApiError> {
+    let options = match fields.get("options") {
+        None => return Ok(Some(BTreeMap::new())),
+        Some(Value::Null) => return Ok(None),
+        Some(Value::Object(options)) if options.len() <= MAX_ENTRIES => options,
+        Some(pairs @ (Value::String(_) | Value::Array(_))) => return option_pairs(pairs).map(Some),
+        Some(_) => return wrong_type("options", "an object of strings"),
+    };
+    options
+        .iter()
+        .map(|(key, value)| match value {
+            Value::String(text) => Ok((key.clone(), text.clone())),
+            Value::Number(_) | Value::Bool(_) => Ok((key.clone(), value.to_string())),
+            Value::Null | Value::Array(_) | Value::Object(_) => {
+                wrong_type("options", "an object of strings")
+            }
+        })
+        .collect::<Result<_, _>>()
+        .map(Some)
+}
+
+/// `options` as `key=value`, or as a list of those.
+fn option_pairs(pairs: &Value) -> Result<Texts, ApiError> {
+    #[derive(Deserialize, JsonSchema)]
+    struct Options {
+        options: Texts,
+    }
+    let Options { options } = Options::take(&[Sent::json("options", pairs)], &mut Vec::new())?;
+    if options.len() > MAX_ENTRIES {
+        return wrong_type("options", "at most 256 entries");
+    }
+    Ok(options)
+}
+
+/// Takes over the settings of an enable's `config`.
+fn configure(config: &mut MountConfig, fields: &Fields) -> Result<(), ApiError> {
+    for (name, title, slot) in [
+        (
+            "default_lease_ttl",
+            "default",
+            &mut config.default_lease_ttl,
+        ),
+        ("max_lease_ttl", "max", &mut config.max_lease_ttl),
+    ] {
+        if let Some(ttl) = ttl(fields, name).map_err(|given| {
+            ApiError::BadRequest(format!(
+                "unable to parse {title} TTL of {given}: time: invalid duration \"{given}\""
+            ))
+        })? {
+            *slot = ttl;
+        }
+    }
+    if config.max_lease_ttl != 0 && config.default_lease_ttl > config.max_lease_ttl {
+        return refused("default_lease_ttl must not exceed max_lease_ttl");
+    }
+    if let Some(flag) = flag(fields, "force_no_cache")? {
+        config.force_no_cache = flag;
+    }
+    describe(config, fields)
+}
+
+/// Takes over the settings of a tune. `force_no_cache` stays as the mount was enabled with.
+pub(super) fn tune(mount: &mut Mount, fields: &Fields) -> Result<(), ApiError> {
+    check_tunable(mount, fields)?;
+    if let Some(on) = flag(fields, "seal_wrap")?.filter(|on| *on != mount.seal_wrap) {
+        if !mount.may_change_seal_wrap() {
+            return refused("seal_wrap cannot be changed on this mount");
+        }
+        mount.seal_wrap = on;
+        if !mount.wants_seal_wrap() {
+            mount.seal_wrap_mode = None;
+        }
+    }
+    take_seal_wrap_mode(mount, fields)?;
+    let config = &mut mount.config;
+    for (name, slot) in [
+        ("default_lease_ttl", &mut config.default_lease_ttl),
+        ("max_lease_ttl", &mut config.max_lease_ttl),
+    ] {
+        if let Some(ttl) = ttl(fields, name)
+            .map_err(|given| ApiError::BadRequest(format!("time: invalid duration \"{given}\"")))?
+        {
+            *slot = ttl;
+        }
+    }
+    if config.max_lease_ttl != 0 && config.default_lease_ttl > config.max_lease_ttl {
+        return refused(format!(
+            "the mount's max lease TTL ({}) would be below its default lease TTL ({})",
+            config.max_lease_ttl, config.default_lease_ttl
+        ));
+    }
+    describe(config, fields)?;
+    if fields.contains_key("description") {
+        text(fields, "description")?.clone_into(&mut mount.description);
+    }
+    if let Some(given) = options(fields)?.filter(|given| !given.is_empty()) {
+        let was_versioned = mount.is_versioned();
+        let mut merged = mount.options.take().unwrap_or_default();
+        merged.extend(given);
+        check_options(&mount.kind, Some(&merged))?;
+        mount.options = Some(merged);
+        if was_versioned && !mount.is_versioned() {
+            return refused("cannot downgrade mount from version 2");
+        }
+    }
+    Ok(())
+}
+
+fn check_tunable(mount: &Mount, fields: &Fields) -> Result<(), ApiError> {
+    let is_given = |name: &str| match fields.get(name) {
+        None | Some(Value::Null) => false,
+        Some(Value::String(text)) => !text.is_empty(),
+        Some(_) => true,
+    };
+    if matches!(mount.path.as_str(), "sys/" | "cubbyhole/") {
+        for name in [
+            "default_lease_ttl",
+            "max_lease_ttl",
+            "description",
+            "options",
+        ] {
+            if is_given(name) {
+                return refused(format!("cannot tune parameter {name} of {}", mount.path));
+            }
+        }
+    }
+    if is_given("token_type") && !mount.is_auth() {
+        return refused("'token_type' can only be modified on auth mounts");
+    }
+    if is_given("user_lockout_config") && !mount.is_auth() {
+        return refused(format!(
+            "tuning of user lockout configuration for auth type \"{}\" not allowed",
+            mount.kind
+        ));
+    }
+    // Requests to `sys/` are routed before the mount table is read.
+    if mount.kind == "system" && flag(fields, "trim_request_trailing_slashes")? == Some(true) {
+        return refused("cannot tune parameter trim_request_trailing_slashes of sys/");
+    }
+    check_plugin_version(&mount.kind, fields)
+}
+
+/// Any built-in version will do: a configuration that was written for Vault names Vault's.
+fn check_plugin_version(kind: &str, fields: &Fields) -> Result<(), ApiError> {
+    match text(fields, "plugin_version")? {
+        version if version.is_empty() || version.contains("+builtin") => Ok(()),
+        version => refused(format!(
+            "plugin not found in the catalog: {kind}, version={version}"
+        )),
+    }
+}
+
+/// Removes the settings that version 0.1.0 cannot read, and returns the names of those that were set.
+pub(super) fn remove_level_2_settings(config: &mut MountConfig) -> Vec<&'static str> {
+    let settings = [
+        (
+            "delegated_auth_accessors",
+            !take(&mut config.delegated_auth_accessors).is_empty(),
+        ),
+        (
+            "identity_token_key",
+            !take(&mut config.identity_token_key).is_empty(),
+        ),
+        (
+            "trim_request_trailing_slashes",
+            take(&mut config.trim_request_trailing_slashes),
+        ),
+    ];
+    let set = settings.into_iter().filter(|(_, is_set)| *is_set);
+    set.map(|(name, _)| name).collect()
+}
+
+/// Settings that enable and tune share.
+fn describe(config: &mut MountConfig, fields: &Fields) -> Result<(), ApiError> {
+    match text(fields, "listing_visibility")? {
+        _ if !fields.contains_key("listing_visibility") => {}
+        visibility @ ("" | "hidden" | "unauth") => {
+            visibility.clone_into(&mut config.listing_visibility);
+        }
+        other => return refused(format!("invalid listing_visibility {other}")),
+    }
+    match text(fields, "token_type")? {
+        "" => {}
+        kind @ ("service" | "batch" | "default-service" | "default-batch") => {
+            kind.clone_into(&mut config.token_type);
+        }
+        other => return refused(format!("invalid value for 'token_type': {other:?}")),
+    }
+    if let Some(trims) = flag(fields, "trim_request_trailing_slashes")? {
+        config.trim_request_trailing_slashes = trims;
+    }
+    if fields.contains_key("identity_token_key") {
+        text(fields, "identity_token_key")?.clone_into(&mut config.identity_token_key);
+    }
+    match fields.get("user_lockout_config") {
+        None | Some(Value::Null) => {}
+        Some(Value::Object(given)) => {
+            let lockout = config.user_lockout_config.get_or_insert_default();
+            lock_out(lockout, given)?;
+        }
+        Some(_) => return wrong_type("user_lockout_config", "an object"),
+    }
+    for (name, slot) in [
+        (
+            "passthrough_request_headers",
+            &mut config.passthrough_request_headers,
+        ),
+        (
+            "allowed_response_headers",
+            &mut config.allowed_response_headers,
+        ),
+        ("allowed_managed_keys", &mut config.allowed_managed_keys),
+        (
+            "delegated_auth_accessors",
+            &mut config.delegated_auth_accessors,
+        ),
+        (
+            "audit_non_hmac_request_keys",
+            &mut config.audit_non_hmac_request_keys,
+        ),
+        (
+            "audit_non_hmac_response_keys",
+            &mut config.audit_non_hmac_response_keys,
+        ),
+    ] {
+        if let Some(list) = list(fields, name)? {
+            *slot = list;
+        }
+    }
+    Ok(())
+}
+
+/// Takes over when users are locked out.
+fn lock_out(lockout: &mut UserLockout, fields: &Fields) -> Result<(), ApiError> {
+    for (name, slot) in [
+        ("lockout_threshold", &mut lockout.lockout_threshold),
+        ("lockout_duration", &mut lockout.lockout_duration),
+        (
+            "lockout_counter_reset_duration",
+            &mut lockout.lockout_counter_reset_duration,
+        ),
+    ] {
+        if let Some(value) = ttl(fields, name)
+            .map_err(|given| ApiError::BadRequest(format!("time: invalid duration \"{given}\"")))?
+        {
+            *slot = value;
+        }
+    }
+    if let Some(flag) = flag(fields, "lockout_disable")? {
+        lockout.lockout_disable = flag;
+    }
+    Ok(())
+}
+
+/// Seconds; `None` leaves the setting alone, as the CLI sends an empty text for what was not said. Fails with the
+/// text that is no duration.
+fn ttl(fields: &Fields, name: &str) -> Result<Option<u64>, String> {
+    match fields.get(name) {
+        None | Some(Value::Null) => Ok(None),
+        Some(Value::String(text)) if text.is_empty() => Ok(None),
+        Some(Value::String(text)) if text == "system" => Ok(Some(0)),
+        Some(value) => match (duration::seconds(value), value) {
+            (Some(seconds), _) => Ok(Some(seconds)),
+            (None, Value::String(text)) => Err(text.clone()),
+            (None, other) => Err(other.to_string()),
+        },
+    }
+}
+
+fn text<'f>(fields: &'f Fields, name: &str) -> Result<&'f str, ApiError> {
+    match fields.get(name) {
+        None | Some(Value::Null) => Ok(""),
+        Some(Value::String(text)) => Ok(text),
+        Some(_) => wrong_type(name, "a string"),
+    }
+}
+
+pub(super) fn flag(fields: &Fields, name: &str) -> Result<Option<bool>, ApiError> {
+    match fields.get(name) {
+        None | Some(Value::Null) => Ok(None),
+        Some(Value::Bool(flag)) => Ok(Some(*flag)),
+        Some(Value::String(text)) if text.is_empty() => Ok(Some(false)),
+        Some(Value::String(text)) => match boolean(text) {
+            Some(flag) => Ok(Some(flag)),
+            None => wrong_type(name, "a boolean"),
+        },
+        Some(_) => wrong_type(name, "a boolean"),
+    }
+}
+
+/// A list of texts, or one text with commas. `null` is the empty list.
+fn list(fields: &Fields, name: &str) -> Result<Option<Vec<String>>, ApiError> {
+    let list: Vec<String> = match fields.get(name) {
+        None => return Ok(None),
+        Some(Value::Null) => Vec::new(),
+        Some(Value::String(items)) => items
+            .split(',')
+            .map(|item| item.trim().to_owned())
+            .filter(|item| !item.is_empty())
+            .collect(),
+        Some(Value::Array(items)) => {
+            let Some(items) = items
+                .iter()
+                .map(|item| item.as_str().map(str::to_owned))
+                .collect()
+            else {
+                return wrong_type(name, "a list of strings");
+            };
+            items
+        }
+        Some(_) => return wrong_type(name, "a list of strings"),
+    };
+    if list.len() > MAX_ENTRIES {
+        return wrong_type(name, "at most 256 entries");
+    }
+    Ok(Some(list))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fields(json: &str) -> Fields {
+        serde_json::from_str(json).unwrap()
+    }
+
+    #[test]
+    fn mount_paths_are_checked() {
+        for (path, want) in [
+            ("kv", Ok("kv/")),
+            ("kv/", Ok("kv/")),
+            ("team/kv", Ok("team/kv/")),
+            ("a b", Ok("a b/")),
+            ("system", Ok("system/")),
+            ("", Err("a mount path must be 1 to 512 bytes long")),
+            ("/", Err("a mount path must be 1 to 512 bytes long")),
+            (
+                "a/ /b",
+                Err("a mount path must not contain an empty segment"),
+            ),
+            ("sys", Err("cannot mount \"sys/\"")),
+            ("sys/x", Err("cannot mount \"sys/x/\"")),
+            ("auth/x", Err("cannot mount \"auth/x/\"")),
+            ("audit", Err("cannot mount \"audit/\"")),
+        ] {
+            let got = checked_path(path).map_err(|error| error.to_string());
+            assert_eq!(got.as_deref().map_err(String::as_str), want, "{path:?}");
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_mounted_is_refused_with_a_reason() {
+        for (body, want) in [
+            (r#"{"type":"kv"}"#, ""),
+            (r#"{"type":"generic"}"#, ""),
+            (r#"{"type":"kv","options":{"version":1}}"#, ""),
+            (r#"{"type":"kv-v1","options":null}"#, ""),
+            (r#"{"type":"kv","seal_wrap":"true"}"#, ""),
+            (r#"{"type":"kv-v2"}"#, ""),
+            (r#"{"type":"kv","options":{"version":2}}"#, ""),
+            (
+                r#"{"type":"kv","options":{"version":"9"}}"#,
+                "kv version \"9\" is unknown",
+            ),
+            (
+                r#"{"type":"nosuch"}"#,
+                "plugin not found in the catalog: nosuch",
+            ),
+            (
+                r#"{"type":"system"}"#,
+                "mount type of \"system\" is not mountable",
+            ),
+            ("{}", "backend type must be specified as a string"),
+            (
+                r#"{"type":"kv","seal_wrap":"maybe"}"#,
+                "Field validation failed: error converting input for field \"seal_wrap\": expected a boolean",
+            ),
+            (
+                r#"{"type":"kv","config":{"default_lease_ttl":"zzz"}}"#,
+                "unable to parse default TTL of zzz: time: invalid duration \"zzz\"",
+            ),
+            (
+                r#"{"type":"kv","config":{"max_lease_ttl":"1h","default_lease_ttl":"2h"}}"#,
+                "default_lease_ttl must not exceed max_lease_ttl",
+            ),
+            (
+                r#"{"type":"kv","config":{"listing_visibility":"zz"}}"#,
+                "invalid listing_visibility zz",
+            ),
+        ] {
+            let got = requested("kv/", &fields(body)).err();
+            assert_eq!(
+                got.map_or_else(String::new, |error| error.to_string()),
+                want,
+                "{body}"
+            );
+        }
+    }
+
+    #[test]
+    fn options_keep_absent_and_null_apart() {
+        for (body, want) in [
+            (r#"{"type":"kv"}"#, Some(0)),
+            (r#"{"type":"kv","options":null}"#, None),
+            (r#"{"type":"kv-v1","options":null}"#, Some(1)),
+        ] {
+            let mount = requested("kv/", &fields(body)).unwrap();
+            assert_eq!(mount.options.map(|options| options.len()), want, "{body}");
+        }
+    }
+
+    #[test]
+    fn a_tune_changes_what_it_names_and_nothing_else() {
+        let mut mount = Mount::new("kv/", "kv", "old");
+        mount.config.max_lease_ttl = 3600;
+        let before = mount.clone();
+        let cli =
+            r#"{"options":null,"default_lease_ttl":"","max_lease_ttl":"","force_no_cache":true}"#;
+        tune(&mut mount, &fields(cli)).unwrap();
+        assert_eq!(mount, before);
+        tune(
+            &mut mount,
+            &fields(r#"{"description":"new","default_lease_ttl":"30m"}"#),
+        )
+        .unwrap();
+        assert_eq!(
+            (mount.description.as_str(), mount.config.default_lease_ttl),
+            ("new", 1800)
+        );
+        tune(&mut mount, &fields(r#"{"default_lease_ttl":"system"}"#)).unwrap();
+        assert_eq!(mount.config.default_lease_ttl, 0);
+        tune(&mut mount, &fields(r#"{"options":{"version":"2"}}"#)).unwrap();
+        assert!(mount.is_versioned());
+        for (body, want) in [
+            (
+                r#"{"default_lease_ttl":"2h"}"#,
+                "the mount's max lease TTL (3600) would be below its default lease TTL (7200)",
+            ),
+            (r#"{"max_lease_ttl":"zz"}"#, "time: invalid duration \"zz\""),
+            (
+                r#"{"token_type":"service"}"#,
+                "'token_type' can only be modified on auth mounts",
+            ),
+            (
+                r#"{"options":{"version":"7"}}"#,
+                "kv version \"7\" is unknown",
+            ),
+            (
+                r#"{"options":{"version":"1"}}"#,
+                "cannot downgrade mount from version 2",
+            ),
+        ] {
+            let error = tune(&mut mount.clone(), &fields(body)).unwrap_err();
+            assert_eq!(error.to_string(), want, "{body}");
+        }
+        let mut system = Mount::new("sys/", "system", "");
+        let error = tune(&mut system, &fields(r#"{"description":"x"}"#)).unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "cannot tune parameter description of sys/"
+        );
+    }
+}

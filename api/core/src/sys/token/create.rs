@@ -1,0 +1,461 @@
+//! `auth/token/create`, `create-orphan` and `create/<role>`: what a new token gets from the request, its parent and its role.
+//!
+//! Invariants
+//! - Without `sudo` or a role, a token gets no policy that its parent lacks.
+//! - A child inherits its parent's entity and, unless it is created through a role, its bound CIDRs.
+//! - Through a role, only the role decides whether the token is an orphan.
+//!
+//! Source: the behavior of Vault 2.0.1, which `api/tests/oracle/token` compares.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::Value;
+use strongroom_identity as identity;
+use strongroom_kit::{
+    Answer, Failure, Fields, Lifetime, Operation, Rights, Seconds, Secret, Transaction,
+    fields::Texts,
+};
+
+use super::{
+    endpoints::still_there,
+    roles::{TokenRole, lesser_limit},
+};
+use crate::{
+    state::{
+        mounts::MountRows,
+        rights::Caller,
+        token::{
+            DEFAULT_POLICY, ROOT_POLICY, TokenEntry, auth, found_family, id, is_free,
+            issue::{allowed_form, issue, networks, normalized, policies},
+        },
+    },
+    storage::Batch,
+    sys::{At, Sys},
+};
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct Create {
+    /// A custom token ID. Requires `sudo`, and must not contain a period. Generated if empty.
+    id: Secret,
+    /// The token's policies. Defaults to those of the calling token. A string is treated as one name and is not split at commas.
+    policies: Vec<String>,
+    /// Key-value metadata, which is stored with the token and included in audit records.
+    meta: Option<Texts>,
+    /// Whether to create an orphan token. Requires `sudo`. Ignored with a role.
+    no_parent: bool,
+    /// Whether to omit the `default` policy.
+    no_default_policy: bool,
+    /// A human-readable name for the token. It is prefixed with `token-`.
+    display_name: String,
+    /// The maximum number of requests that the token can make. 0 means unlimited.
+    num_uses: i64,
+    /// Whether the token can be renewed.
+    #[schemars(extend("default" = true))]
+    renewable: Option<bool>,
+    /// The initial TTL of the token. 0 uses the mount's default lease TTL, or no expiration for a root token.
+    ttl: Seconds,
+    /// Older name of `ttl`.
+    lease: Seconds,
+    /// A hard limit on the token's lifetime, which renewals cannot exceed. 0 means no such limit.
+    explicit_max_ttl: Seconds,
+    /// Creates a periodic token, whose TTL is reset to this value at each renewal. Requires `sudo`. 0 means not periodic.
+    period: Seconds,
+    /// The token type. Defaults to the role's type, or to `service`.
+    #[schemars(extend("enum" = ["service", "batch"]))]
+    r#type: String,
+    /// The name of the entity alias to associate the token with. Requires a role that lists it in `allowed_entity_aliases`.
+    entity_alias: String,
+}
+
+impl Create {
+    /// Corrects the fields that Vault reads differently here than at other endpoints.
+    fn corrected(mut self, sent: &Fields) -> Result<Self, Failure> {
+        let text = |name: &str| {
+            let text = sent.get(name).and_then(Value::as_str);
+            text.filter(|text| !text.is_empty())
+        };
+        // Split at commas, `dev-a,admin` would pass a rule that allows `dev-*`.
+        if let Some(name) = text("policies") {
+            self.policies = vec![name.to_owned()];
+        }
+        if let Some((key, value)) = text("meta").and_then(|pair| pair.split_once('=')) {
+            self.meta = Some(Texts::from([(key.to_owned(), value.to_owned())]));
+        }
+        for (name, seconds) in [
+            ("ttl", self.ttl),
+            ("lease", self.lease),
+            ("explicit_max_ttl", self.explicit_max_ttl),
+            ("period", self.period),
+        ] {
+            // Rounded down to 0, it would mean no limit.
+            let is_nonzero = |text: &str| text.contains(|digit| matches!(digit, '1'..='9'));
+            if seconds.0 == 0 && text(name).is_some_and(is_nonzero) {
+                return Err(Failure::BadRequest(format!("{name} must be at least 1s")));
+            }
+        }
+        if text("ttl").is_none() && !sent.get("ttl").is_some_and(Value::is_number) {
+            self.ttl = self.lease;
+        }
+        Ok(self)
+    }
+}
+
+pub(super) async fn create(cx: At<'_>, request: Create) -> Result<Answer, Failure> {
+    let (sys, parent) = (cx.engine, cx.engine.caller()?);
+    // Only the path names the role: policies do not see one in the body.
+    let role_name = cx.request.path.strip_prefix("create/").unwrap_or_default();
+    let role = match role_name {
+        "" => None,
+        name => match cx.store.get::<TokenRole>(name).await? {
+            Some(role) => Some(role),
+            None => return Err(Failure::BadRequest(format!("unknown role {name}"))),
+        },
+    };
+    let path = ["auth/token/", cx.request.path].concat();
+    let creation = Creation {
+        cx,
+        request: request.corrected(cx.request.fields)?,
+        parent,
+        role,
+        is_sudo: parent.has(&sys.namespace, &path, Operation::Write, Rights::SUDO),
+        is_in_child_namespace: parent.known.entry.namespace != sys.namespace,
+    };
+    creation.check_permissions()?;
+    let (mut entry, mut warnings) = creation.entry(&path, role_name)?;
+    entry.entity_id = creation.entity_id().await?;
+    let identity_policies = identity_policies(sys, &entry.entity_id).await?;
+    // Their `deny` rules would not apply. Vault refuses every request of such a token.
+    if entry.is_root() && !identity_policies.is_empty() {
+        return Err(Failure::bad(
+            "root tokens cannot belong to an entity that has policies",
+        ));
+    }
+
+    let storage = sys.core()?.storage();
+    let mut batch = Batch::default();
+    if !entry.parent.is_empty() {
+        still_there(&parent.known, &mut batch);
+        found_family(storage, &parent.known.id, &mut batch).await?;
+    }
+    let custom = creation.custom_id()?;
+    if let Some(token) = custom
+        && !is_free(storage, &id(storage.barrier(), token), &mut batch).await?
+    {
+        return Err(Failure::bad("cannot create a token with a duplicate ID"));
+    }
+    let issued = issue(storage, entry, custom, &mut batch)?;
+    for name in &issued.entry.policies {
+        if sys.core()?.policy(&sys.namespace, name).await?.is_none() {
+            warnings.push(format!("Policy {name:?} does not exist"));
+        }
+    }
+    sys.commits(batch);
+    let auth = auth(&issued.entry, &issued.token, &identity_policies)?;
+    sys.gives_out(issued);
+    Ok(Answer {
+        auth: Some(auth),
+        warnings,
+        ..Answer::default()
+    })
+}
+
+/// Everything that decides what a new token is like.
+struct Creation<'a> {
+    cx: At<'a>,
+    request: Create,
+    parent: &'a Caller,
+    role: Option<TokenRole>,
+    is_sudo: bool,
+    /// There the names of the parent's policies and its entity mean something else, or nothing.
+    is_in_child_namespace: bool,
+}
+
+impl Creation<'_> {
+    fn check_permissions(&self) -> Result<(), Failure> {
+        let (request, parent) = (&self.request, &self.parent.known.entry);
+        if parent.is_batch {
+            return Err(Failure::bad("batch tokens cannot create more tokens"));
+        }
+        if parent.num_uses > 0 {
+            return Err(Failure::bad(
+                "restricted use token cannot generate child tokens",
+            ));
+        }
+        let needs_sudo = [
+            (!request.id.reveal().is_empty(), "specify token id"),
+            (
+                request.no_parent && self.role.is_none(),
+                "create orphan token",
+            ),
+            (request.period.0 > 0, "create periodic token"),
+            (
+                self.is_in_child_namespace,
+                "directly generate a token in a child namespace",
+            ),
+        ];
+        match needs_sudo.iter().find(|(applies, _)| *applies) {
+            Some((_, action)) if !self.is_sudo => Err(Failure::BadRequest(format!(
+                "root or sudo privileges required to {action}"
+            ))),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// The new token's entry without its entity, and warnings for the client.
+    fn entry(&self, path: &str, role_name: &str) -> Result<(TokenEntry, Vec<String>), Failure> {
+        let (request, role, parent) = (&self.request, self.role.as_ref(), &self.parent.known);
+        let (namespace, now_ms) = (&self.cx.engine.namespace, self.cx.request.now_ms);
+        let num_uses = u64::try_from(request.num_uses)
+            .map_err(|_| Failure::bad("number of uses cannot be negative"))?;
+        let path = match role.map_or("", |role| role.path_suffix.as_str()) {
+            "" => path.to_owned(),
+            suffix => format!("{path}/{suffix}"),
+        };
+        let mut entry = TokenEntry {
+            policies: self.policies(self.cx.store.feature_level())?,
+            namespace: namespace.clone(),
+            path: namespace.full(&path),
+            display_name: display_name(&request.display_name),
+            metadata: request.meta.clone().unwrap_or_default(),
+            issued_ms: now_ms,
+            num_uses: lesser_limit(num_uses, role.map_or(0, |role| role.token_num_uses)),
+            is_batch: self.is_batch()?,
+            role: role_name.to_owned(),
+            ..TokenEntry::default()
+        };
+        if !self.is_orphan() {
+            entry.parent = parent.id.to_string();
+        }
+        entry.bound_cidrs = match role {
+            Some(role) => networks(&role.token_bound_cidrs)?,
+            None if self.is_orphan() => Vec::new(),
+            None => parent.entry.bound_cidrs.clone(),
+        };
+        if entry.is_root() {
+            self.check_root(&entry)?;
+        }
+        let mut warnings: Vec<_> = self.set_lifetime(&mut entry)?.into_iter().collect();
+        if request.no_parent && !self.is_orphan() {
+            warnings.push("no_parent is ignored: the role does not create orphans".to_owned());
+        }
+        Ok((entry, warnings))
+    }
+
+    fn is_orphan(&self) -> bool {
+        match &self.role {
+            Some(role) => role.orphan,
+            None => self.request.no_parent || self.cx.request.path == "create-orphan",
+        }
+    }
+
+    /// Refuses a batch token that is to have what only a stored token can.
+    fn is_batch(&self) -> Result<bool, Failure> {
+        let (request, role) = (&self.request, self.role.as_ref());
+        let role_type = role.map_or("", |role| role.token_type.as_str());
+        let is_batch = match (role_type, request.r#type.as_str()) {
+            ("service", _) => false,
+            ("batch", _) | (_, "batch") | ("default-batch", "") => true,
+            (_, "service" | "") => false,
+            _ => return Err(Failure::bad("invalid 'token_type' value")),
+        };
+        let service_only = [
+            ("explicit_max_ttl", request.explicit_max_ttl.0 > 0),
+            (
+                "num_uses",
+                request.num_uses != 0 || role.is_some_and(|role| role.token_num_uses > 0),
+            ),
+            ("period", request.period.0 > 0),
+            ("id", !request.id.reveal().is_empty()),
+        ];
+        match service_only.iter().find(|(_, is_set)| is_batch && *is_set) {
+            Some((name, _)) => Err(Failure::BadRequest(format!(
+                "batch tokens cannot have {name:?} set"
+            ))),
+            None => Ok(is_batch),
+        }
+    }
+
+    fn policies(&self, level: u32) -> Result<Vec<String>, Failure> {
+        let (request, role) = (&self.request, self.role.as_ref());
+        let parents = &self.parent.known.entry.policies;
+        let with_default =
+            !request.no_default_policy && !role.is_some_and(|role| role.token_no_default_policy);
+        let inherited: &[String] = if self.is_in_child_namespace {
+            &[]
+        } else {
+            parents
+        };
+        let mut granted = match role {
+            Some(role) if role.limits_policies() => {
+                role.policies(&request.policies, inherited, with_default, level)?
+            }
+            _ if request.policies.is_empty() && !self.is_in_child_namespace => inherited.to_vec(),
+            _ if self.is_sudo => policies(&request.policies, with_default),
+            _ => {
+                let granted = policies(&request.policies, with_default && has_default(parents));
+                let is_held = |name: &str| parents.iter().any(|held| held == name);
+                let forms = granted
+                    .iter()
+                    .map(|name| allowed_form(name, level, is_held));
+                let Some(granted) = forms.collect::<Option<Vec<_>>>() else {
+                    return Err(Failure::bad("child policies must be subset of parent"));
+                };
+                granted
+            }
+        };
+        // The request's flag removes `default` in any case, the role's unless it is named.
+        let allowed = role.map_or(&[][..], |role| &role.allowed_policies);
+        let is_named = has_default(&request.policies) || has_default(allowed);
+        if request.no_default_policy || !(with_default || is_named) {
+            granted.retain(|name| name != DEFAULT_POLICY);
+        }
+        Ok(granted)
+    }
+
+    fn check_root(&self, entry: &TokenEntry) -> Result<(), Failure> {
+        let refusal = if self.is_in_child_namespace {
+            "a token of a parent namespace cannot create root tokens here"
+        } else if !self.parent.known.entry.is_root() {
+            "only a root token can create root tokens"
+        } else if entry.is_batch {
+            "batch tokens cannot be root tokens"
+        } else {
+            return Ok(());
+        };
+        Err(Failure::bad(refusal))
+    }
+
+    /// Sets the TTL and what governs renewals. Returns a warning if the TTL was capped.
+    fn set_lifetime(&self, entry: &mut TokenEntry) -> Result<Option<String>, Failure> {
+        let (request, role) = (&self.request, self.role.as_ref());
+        let role_max = role.map_or(0, |role| role.token_explicit_max_ttl.0);
+        let role_period = role.map_or(0, |role| role.token_period.0);
+        let mut max_ttl = 0;
+        if entry.is_batch {
+            // It is never renewed, so both only limit its one TTL.
+            max_ttl = lesser_limit(role_max, role_period);
+        } else {
+            entry.explicit_max_ttl = lesser_limit(request.explicit_max_ttl.0, role_max);
+            entry.period = lesser_limit(request.period.0, role_period);
+        }
+        let (ttl, warning) = if entry.is_root() && request.ttl.0 == 0 && entry.period == 0 {
+            (entry.explicit_max_ttl, None)
+        } else {
+            Lifetime {
+                increment: request.ttl.0,
+                max_ttl,
+                explicit_max_ttl: entry.explicit_max_ttl,
+                period: entry.period,
+                default: self.cx.request.mount.default_lease_ttl,
+                longest: self.cx.request.mount.max_lease_ttl,
+                ..Lifetime::default()
+            }
+            .ttl()?
+        };
+        if ttl == 0 && self.parent.known.entry.expires_ms != 0 {
+            return Err(Failure::bad(
+                "expiring root tokens cannot create non-expiring root tokens",
+            ));
+        }
+        entry.creation_ttl = ttl;
+        entry.live(ttl, entry.issued_ms);
+        entry.renewable = ttl > 0
+            && !entry.is_batch
+            && request.renewable.unwrap_or(true)
+            && role.is_none_or(|role| role.renewable);
+        Ok(warning)
+    }
+
+    /// Creates the entity of `entity_alias` if there is none.
+    async fn entity_id(&self) -> Result<String, Failure> {
+        let alias = self.request.entity_alias.as_str();
+        match &self.role {
+            _ if alias.is_empty() && (self.is_orphan() || self.is_in_child_namespace) => {
+                Ok(String::new())
+            }
+            _ if alias.is_empty() => Ok(self.parent.known.entry.entity_id.clone()),
+            Some(role) if role.allows_alias(alias) => {
+                let accessor = self.cx.request.mount.accessor;
+                self.cx.engine.entity_of(alias, accessor).await
+            }
+            Some(_) => Err(Failure::bad("invalid 'entity_alias' value")),
+            None => Err(Failure::bad(
+                "'entity_alias' is only allowed in combination with token role",
+            )),
+        }
+    }
+
+    fn custom_id(&self) -> Result<Option<&str>, Failure> {
+        match self.request.id.reveal() {
+            "" => Ok(None),
+            // Token IDs are global: a namespace could discover or take those of another.
+            _ if !self.cx.engine.namespace.is_root() => Err(Failure::bad(
+                "a token's id can be chosen only in the root namespace",
+            )),
+            id if id.contains('.') => Err(Failure::bad(
+                "custom token ID cannot have the 's.' prefix or contain a '.'",
+            )),
+            id => Ok(Some(id)),
+        }
+    }
+}
+
+/// The policies that a token gets from its entity, which must not be disabled. An entity that this request creates has none.
+async fn identity_policies(sys: &Sys, entity_id: &str) -> Result<Vec<String>, Failure> {
+    if entity_id.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mounts = sys.mounts().await?;
+    let mount = mounts.of(&sys.namespace).get("identity/");
+    let mount =
+        mount.ok_or_else(|| Failure::Internal("the identity mount is missing".to_owned()))?;
+    let rows = MountRows::new(sys.core()?.storage(), mount);
+    let store = Transaction::new(&rows);
+    let Some(standing) = identity::standing(&store, entity_id).await? else {
+        return Ok(Vec::new());
+    };
+    if standing.entity.disabled {
+        return Err(Failure::DeniedBecause(
+            "entity from given entity alias is disabled".to_owned(),
+        ));
+    }
+    let mut names = standing.policies;
+    names.retain(|name| name != ROOT_POLICY);
+    Ok(names)
+}
+
+fn has_default(names: &[String]) -> bool {
+    normalized(names).iter().any(|name| name == DEFAULT_POLICY)
+}
+
+fn display_name(given: &str) -> String {
+    if given.is_empty() {
+        return "token".to_owned();
+    }
+    let plain = |character: char| {
+        if character.is_ascii_alphanumeric() {
+            character
+        } else {
+            '-'
+        }
+    };
+    let name: String = format!("token-{given}").chars().map(plain).collect();
+    name.trim_end_matches('-').to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_for_people_are_plain() {
+        for (given, want) in [
+            ("", "token"),
+            ("bob x!", "token-bob-x"),
+            ("a_b", "token-a-b"),
+        ] {
+            assert_eq!(display_name(given), want);
+        }
+    }
+}

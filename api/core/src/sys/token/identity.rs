@@ -1,0 +1,145 @@
+//! What token creation and renewal need of auth methods and the identity store.
+
+use std::time::{Duration, Instant};
+
+use strongroom_identity as identity;
+use strongroom_kit::{Cx, Fields, Lifetime, Request, TokenSettings, Transaction};
+
+use crate::{
+    message::error::ApiError,
+    ports::RequestId,
+    state::{
+        core::Core,
+        mounts::{Mount, MountRows, MountTable, gather},
+        namespaces::Namespace,
+        rights,
+        token::TokenEntry,
+    },
+    storage::Batch,
+    sys::Sys,
+};
+
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Core {
+    /// What the auth method says today about a token that it has granted, and how long its mount lets tokens live, and what it
+    /// wants written with the renewal. `None`: the token was made by a token.
+    pub(crate) async fn method_renews(
+        &self,
+        entry: &TokenEntry,
+        request: &Request<'_>,
+    ) -> Result<Option<(TokenSettings, Lifetime, Option<Batch>)>, ApiError> {
+        let mounts = self.mounts().current(self.storage()).await?;
+        let found = mounts
+            .route(&entry.path)
+            .filter(|(mount, _)| !mount.tainted);
+        let Some((mount, _)) = found else {
+            return Err(ApiError::bad(
+                "the auth method that issued the token has been disabled",
+            ));
+        };
+        mount.check_supported()?;
+        let Some(table) = mount.engine().filter(|_| mount.is_auth()) else {
+            return Ok(None);
+        };
+        let rows = MountRows::new(self.storage(), mount);
+        let store = Transaction::new(&rows);
+        let internal = entry.internal.iter();
+        let internal = internal.map(|(name, value)| (name.clone(), value.clone().into()));
+        let internal = Fields::from(serde_json::Map::from_iter(internal));
+        let request = Request {
+            mount: mount.facts(),
+            // Not the request's namespace: only a mount of the root namespace may use the machine's credentials.
+            mounts: &mounts.of(&mount.namespace),
+            fields: &internal,
+            ..*request
+        };
+        let cx = Cx {
+            engine: &(),
+            store: &store,
+            request: &request,
+        };
+        let (settings, groups) = match table.renewed_with_groups(cx, &internal).await? {
+            Some(renewed) => (Some(renewed.settings), renewed.group_aliases),
+            None => (None, None),
+        };
+        self.refresh_groups(&mounts, mount, entry, groups).await?;
+        let settings = settings.transpose()?;
+        let settings = settings.unwrap_or_else(|| TokenSettings {
+            ttl: strongroom_kit::Seconds(entry.ttl),
+            max_ttl: strongroom_kit::Seconds(entry.max_ttl),
+            period: strongroom_kit::Seconds(entry.period),
+            ..TokenSettings::default()
+        });
+        let gathered = store.finish();
+        let writes = (!gathered.writes.is_empty()).then(|| gather(&rows, gathered));
+        Ok(Some((settings, mount.lifetime(), writes)))
+    }
+
+    /// Updates the external groups of the token's entity. Committed by itself, because it holds also if the renewal is refused.
+    async fn refresh_groups(
+        &self,
+        mounts: &MountTable,
+        mount: &Mount,
+        entry: &TokenEntry,
+        group_aliases: Option<Vec<String>>,
+    ) -> Result<(), ApiError> {
+        let identities = mounts.of(&mount.namespace).get("identity/");
+        let Some(identities) = identities.filter(|_| !entry.entity_id.is_empty()) else {
+            return Ok(());
+        };
+        let rows = MountRows::new(self.storage(), identities);
+        let store = Transaction::new(&rows);
+        let at_login = entry.group_aliases.as_slice();
+        let login = (mount.accessor.as_str(), entry.issued_ms, at_login);
+        if identity::refresh_groups(&store, &entry.entity_id, login, group_aliases).await? {
+            let mut batch = self.gather_login(&rows, store.finish()).await?;
+            rights::changed(&mut batch);
+            let deadline = Instant::now() + REFRESH_TIMEOUT;
+            self.storage()
+                .commit(batch, &RequestId::random(), deadline)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// The entity that `alias` of the mount with this accessor belongs to, made if there is none.
+    pub(crate) async fn entity_of(
+        &self,
+        namespace: &Namespace,
+        alias: &str,
+        accessor: &str,
+        now_ms: u64,
+    ) -> Result<(String, Batch), ApiError> {
+        let mounts = self.mounts().current(self.storage()).await?;
+        let found = mounts.of(namespace).get("identity/");
+        let identities = found.ok_or(ApiError::Internal(
+            "the identity mount is missing".to_owned(),
+        ))?;
+        let rows = MountRows::new(self.storage(), identities);
+        let store = Transaction::new(&rows);
+        let alias = strongroom_kit::Alias {
+            name: alias.to_owned(),
+            ..strongroom_kit::Alias::default()
+        };
+        let found = identity::of_login(&store, now_ms, accessor, &alias, &[]).await?;
+        let mut batch = self.gather_login(&rows, store.finish()).await?;
+        if found.changed_rights {
+            rights::changed(&mut batch);
+        }
+        Ok((found.entity_id, batch))
+    }
+}
+
+impl Sys {
+    /// The entity behind a name that a token role allows.
+    pub(crate) async fn entity_of(&self, alias: &str, accessor: &str) -> Result<String, ApiError> {
+        let now_ms = self.node.now_ms();
+        let (entity_id, batch) = self
+            .core()?
+            .entity_of(&self.namespace, alias, accessor, now_ms)
+            .await?;
+        self.commits(batch);
+        Ok(entity_id)
+    }
+}

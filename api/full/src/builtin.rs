@@ -1,0 +1,44 @@
+//! The secrets engines and auth methods of the server.
+
+use strongroom_core::catalog::{Catalog, MountOptions, Registration};
+use strongroom_kit::{Endpoints, Write};
+
+inventory::submit!(Registration(&Builtin));
+
+struct Builtin;
+
+impl Catalog for Builtin {
+    fn engine(&self, kind: &str, options: Option<&MountOptions>) -> Option<&'static Endpoints> {
+        strongroom_engines::table(kind, options).or_else(|| strongroom_database::table(kind))
+    }
+
+    fn engines(&self) -> Vec<(&'static str, &'static Endpoints)> {
+        let mut kinds = strongroom_engines::kinds().to_vec();
+        kinds.extend(strongroom_database::table("database").map(|table| ("database", table)));
+        kinds
+    }
+
+    fn auth_method(&self, kind: &str) -> Option<&'static Endpoints> {
+        strongroom_methods::table(kind)
+    }
+
+    fn auth_methods(&self) -> Vec<&'static str> {
+        strongroom_methods::kinds().collect()
+    }
+
+    fn database_plugins(&self) -> Vec<&'static str> {
+        strongroom_database::plugins()
+    }
+
+    fn kv_internal_folder(&self) -> &'static str {
+        strongroom_engines::KV_INTERNAL
+    }
+
+    fn kv_metadata_folder(&self) -> &'static str {
+        strongroom_engines::KV_METADATA
+    }
+
+    fn kv_upgrade(&self, now_ms: u64) -> Write {
+        strongroom_engines::kv_upgrade(now_ms)
+    }
+}

@@ -1,0 +1,125 @@
+//! Stores login MFA that comes from another server.
+
+use strongroom_kit::{Failure, Secret, Transaction, table::is_name};
+
+use super::{
+    enforcements::Enforcement,
+    methods::{AppKey, Method, place},
+};
+use crate::{
+    import::check_id,
+    totp::{self as codes, Algorithm, Manner},
+};
+
+/// How TOTP codes are computed.
+#[derive(Clone, Copy, Debug)]
+pub struct TotpSettings {
+    /// `SHA1`, `SHA256` or `SHA512`.
+    pub algorithm: &'static str,
+    /// 6 or 8.
+    pub digits: u32,
+    /// Seconds.
+    pub period: u64,
+    /// 0 or 1.
+    pub skew: u64,
+}
+
+impl TotpSettings {
+    fn checked(self) -> Result<Manner, Failure> {
+        let is_valid = matches!(self.digits, 6 | 8) && self.period > 0 && self.skew <= 1;
+        let algorithm = Algorithm::of(self.algorithm).filter(|_| is_valid);
+        Ok(Manner {
+            algorithm: algorithm.ok_or_else(|| Failure::bad("its TOTP settings are not valid"))?,
+            digits: self.digits,
+            period: self.period,
+            skew: self.skew,
+        })
+    }
+}
+
+/// A TOTP method.
+#[derive(Clone, Debug)]
+pub struct TotpMethod {
+    /// Its ID.
+    pub id: String,
+    /// Its name, or empty.
+    pub name: String,
+    /// Shown in authenticator apps.
+    pub issuer: String,
+    /// Those of new enrollments.
+    pub settings: TotpSettings,
+    /// Bytes of new secrets, up to 1024.
+    pub key_size: i64,
+    /// Pixels of a side of the QR code, up to 2048.
+    pub qr_size: i64,
+    /// Invalid codes after which an entity is locked out.
+    pub max_validation_attempts: u32,
+}
+
+/// Stores a TOTP method.
+pub fn totp_method(store: &Transaction<'_>, method: TotpMethod) -> Result<(), Failure> {
+    check_id(&method.id)?;
+    let stored = Method {
+        id: method.id,
+        name: method.name,
+        issuer: method.issuer,
+        manner: method.settings.checked()?,
+        key_size: method.key_size,
+        qr_size: method.qr_size,
+        max_validation_attempts: method.max_validation_attempts,
+    };
+    store.put(&stored.id, &stored)
+}
+
+/// Stores an entity's TOTP secret, which is in base32, with the settings that its authenticator app has.
+pub fn totp_secret(
+    store: &Transaction<'_>,
+    method_id: &str,
+    entity_id: &str,
+    key: Secret,
+    settings: TotpSettings,
+) -> Result<(), Failure> {
+    check_id(method_id)?;
+    check_id(entity_id)?;
+    if codes::decode(key.reveal()).is_none() {
+        return Err(Failure::bad("the TOTP secret is not in base32"));
+    }
+    let manner = Some(settings.checked()?);
+    store.put(&place(method_id, entity_id), &AppKey { key, manner })
+}
+
+/// A login enforcement. Its targets need not exist.
+#[derive(Debug, Default)]
+pub struct LoginEnforcement {
+    /// Its ID.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// If none of these methods exists, the logins that it selects are refused.
+    pub method_ids: Vec<String>,
+    /// Selects logins by their auth mount.
+    pub accessors: Vec<String>,
+    /// Selects logins by the type of their auth method.
+    pub types: Vec<String>,
+    /// Selects the logins of these groups' members.
+    pub group_ids: Vec<String>,
+    /// Selects the logins of these entities.
+    pub entity_ids: Vec<String>,
+}
+
+/// Stores a login enforcement.
+pub fn login_enforcement(store: &Transaction<'_>, given: LoginEnforcement) -> Result<(), Failure> {
+    if !is_name(&given.name) {
+        return Err(Failure::bad("its name is not valid"));
+    }
+    given.method_ids.iter().try_for_each(|id| check_id(id))?;
+    let stored = Enforcement {
+        id: given.id,
+        mfa_method_ids: given.method_ids,
+        auth_method_accessors: given.accessors,
+        auth_method_types: given.types,
+        identity_group_ids: given.group_ids,
+        identity_entity_ids: given.entity_ids,
+    };
+    store.put(&given.name, &stored)
+}

@@ -1,0 +1,341 @@
+use serde_json::{Value, json};
+use strongroom_kit::{Failure, Operation, Transaction, testing::TestMount};
+
+use super::{Constraints, Shown, Verdict, check, demands, take, wait};
+use crate::{Standing, standing, totp as codes};
+
+const ACCESSOR: &str = "auth_userpass_1";
+
+/// A mount with a method, an entity that has an app, and an enforcement; the codes of the app, by how many periods from now.
+struct Lab {
+    mount: TestMount<'static>,
+    method: String,
+    entity: String,
+    key: String,
+}
+
+impl Lab {
+    fn new() -> Self {
+        let mut mount = TestMount::new(&crate::TABLE);
+        let path = ("auth/userpass/".to_owned(), "userpass".to_owned());
+        mount.mounts.insert(ACCESSOR.to_owned(), path);
+        let write = |path: &str, body: Value| mount.data(Operation::Write, path, body).unwrap();
+        let entity = write("entity", json!({"name": "ann"}))["id"]
+            .as_str()
+            .unwrap()
+            .to_owned();
+        let made = write(
+            "mfa/method/totp",
+            json!({"issuer": "bank", "method_name": "app"}),
+        );
+        let method = made["method_id"].as_str().unwrap().to_owned();
+        let body = json!({"method_id": method, "entity_id": entity});
+        let url = write("mfa/method/totp/admin-generate", body)["url"].clone();
+        let key = url
+            .as_str()
+            .unwrap()
+            .split("secret=")
+            .nth(1)
+            .unwrap()
+            .to_owned();
+        let body = json!({"mfa_method_ids": method, "auth_method_accessors": ACCESSOR});
+        write("mfa/login-enforcement/all", body);
+        Self {
+            mount,
+            method,
+            entity,
+            key,
+        }
+    }
+
+    fn code(&self, later: u64) -> String {
+        let manner = codes::Manner {
+            algorithm: codes::Algorithm::Sha1,
+            digits: 6,
+            period: 30,
+            skew: 1,
+        };
+        let key = codes::decode(&self.key).unwrap();
+        manner
+            .code(&key, manner.step(self.mount.now_ms / 1000) + later)
+            .to_string()
+    }
+
+    /// Looks at a code, as a login does.
+    async fn check(&self, method: &str, code: &str) -> Verdict {
+        let store = Transaction::new(&self.mount.data);
+        let demands = self.demands(&store, ACCESSOR).await;
+        let shown = Shown::from([(method.to_owned(), vec![code.to_owned().into()])]);
+        let now = self.mount.now_ms / 1000;
+        let verdict = check(&store, &demands, &self.entity, &shown, now)
+            .await
+            .unwrap();
+        assert!(self.mount.data.commit(store.finish()));
+        verdict
+    }
+
+    async fn who(&self, store: &Transaction<'_>) -> Standing {
+        standing(store, &self.entity).await.unwrap().unwrap()
+    }
+
+    async fn demands(&self, store: &Transaction<'_>, accessor: &str) -> Constraints {
+        demands(store, &self.who(store).await, accessor, "userpass")
+            .await
+            .unwrap()
+    }
+}
+
+#[tokio::test]
+async fn a_code_lets_somebody_in_once() {
+    let mut lab = Lab::new();
+    let is_wrong = |verdict: Verdict| matches!(verdict, Verdict::Wrong(why) if why.contains("MFA credentials not supplied or incorrect"));
+    let code = lab.code(0);
+    assert!(is_wrong(lab.check(&lab.method, "12345").await));
+    assert_eq!(lab.check(&lab.method, &code).await, Verdict::Right);
+    assert!(is_wrong(lab.check(&lab.method, &code).await));
+    // By the method's name, and as older clients write it.
+    let next = format!("passcode={}", lab.code(1));
+    assert_eq!(lab.check("app", &next).await, Verdict::Right);
+    assert!(
+        matches!(lab.check("other", &code).await, Verdict::Wrong(why) if why.contains("has no passcode"))
+    );
+
+    for _ in 0..5 {
+        assert!(is_wrong(lab.check(&lab.method, "x").await));
+    }
+    lab.mount.now_ms += 60_000;
+    let late = lab.code(0);
+    assert!(
+        matches!(lab.check(&lab.method, &late).await, Verdict::Wrong(why) if why.contains("too many TOTP validation attempts (5,"))
+    );
+    lab.mount.now_ms += 30_000;
+    assert_eq!(lab.check(&lab.method, &lab.code(0)).await, Verdict::Right);
+    for (path, wrapped) in lab.mount.data.all() {
+        assert_eq!(wrapped, path.starts_with("mfa-key/"), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn an_enforcement_says_who_needs_it() {
+    let lab = Lab::new();
+    let store = Transaction::new(&lab.mount.data);
+    assert_eq!(lab.demands(&store, ACCESSOR).await.len(), 1);
+    assert!(lab.demands(&store, "auth_userpass_2").await.is_empty());
+    let group = json!({"name": "ops", "member_entity_ids": [lab.entity]});
+    let group = lab.mount.data(Operation::Write, "group", group).unwrap();
+    for (field, value, count) in [
+        ("auth_method_types", json!("userpass"), 1),
+        ("auth_method_types", json!("approle"), 0),
+        ("identity_entity_ids", json!(lab.entity), 1),
+        ("identity_group_ids", group["id"].clone(), 1),
+    ] {
+        let body = json!({"mfa_method_ids": lab.method, "auth_method_accessors": [], "auth_method_types": [], "identity_group_ids": [], "identity_entity_ids": []});
+        let mut body = body;
+        body[field] = value;
+        lab.mount
+            .ask(Operation::Write, "mfa/login-enforcement/all", &body)
+            .unwrap();
+        let store = Transaction::new(&lab.mount.data);
+        assert_eq!(
+            lab.demands(&store, "auth_userpass_2").await.len(),
+            count,
+            "{body}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_login_waits_for_five_minutes() {
+    let lab = Lab::new();
+    let now = lab.mount.now_ms / 1000;
+    let login = || super::Waiting {
+        grant: strongroom_kit::Grant::default(),
+        accessor: ACCESSOR.to_owned(),
+        path: "auth/userpass/login/ann".to_owned(),
+        entity_id: lab.entity.clone(),
+        until: 0,
+    };
+    let store = Transaction::new(&lab.mount.data);
+    let id = wait(&store, login(), now).await.unwrap();
+    assert!(lab.mount.data.commit(store.finish()));
+    for (later, is_there) in [(0, true), (299, true), (300, false), (1000, false)] {
+        let store = Transaction::new(&lab.mount.data);
+        assert_eq!(
+            take(&store, &id, now + later).await.unwrap().is_some(),
+            is_there,
+            "{later}"
+        );
+    }
+    // What nobody has gone on with is cleared away by the next one.
+    let store = Transaction::new(&lab.mount.data);
+    wait(&store, login(), now + 1000).await.unwrap();
+    assert!(lab.mount.data.commit(store.finish()));
+    let waiting = lab
+        .mount
+        .data
+        .all()
+        .into_iter()
+        .filter(|(path, _)| path.starts_with("mfa-login/"));
+    assert_eq!(waiting.count(), 1);
+}
+
+#[test]
+fn methods_and_enforcements_answer_as_the_real_server() {
+    let lab = Lab::new();
+    let (method, entity) = (&lab.method, &lab.entity);
+    for (path, body, why) in [
+        ("mfa/method/totp", json!({}), "issuer must be set"),
+        (
+            "mfa/method/totp",
+            json!({"issuer": "x", "digits": 7}),
+            "digits can only be 6 or 8",
+        ),
+        (
+            "mfa/method/totp",
+            json!({"issuer": "x", "algorithm": "MD5"}),
+            "unrecognized algorithm",
+        ),
+        (
+            "mfa/method/totp",
+            json!({"issuer": "x", "period": 0}),
+            "period must be greater than zero",
+        ),
+        (
+            "mfa/method/totp",
+            json!({"issuer": "x", "skew": 3}),
+            "skew must be 0 or 1",
+        ),
+        (
+            "mfa/method/totp",
+            json!({"issuer": "x", "max_validation_attempts": -1}),
+            "max_validation_attempts must be greater than zero",
+        ),
+        (
+            "mfa/method/totp/generate",
+            json!({"method_id": method}),
+            "missing entityID",
+        ),
+        (
+            "mfa/method/totp/admin-generate",
+            json!({"entity_id": entity}),
+            "missing method ID",
+        ),
+        (
+            "mfa/method/totp/admin-generate",
+            json!({"method_id": "x", "entity_id": entity}),
+            "configuration for method ID \"x\" does not exist",
+        ),
+        (
+            "mfa/method/totp/admin-generate",
+            json!({"method_id": method, "entity_id": "x"}),
+            "invalid entity ID",
+        ),
+        ("mfa/login-enforcement/x", json!({}), "missing method ids"),
+        (
+            "mfa/login-enforcement/x",
+            json!({"mfa_method_ids": "x"}),
+            "one of the provided method ids doesn't exist",
+        ),
+        (
+            "mfa/login-enforcement/x",
+            json!({"mfa_method_ids": method}),
+            "an enforcement needs auth_method_accessors, auth_method_types, identity_group_ids or identity_entity_ids",
+        ),
+        (
+            "mfa/login-enforcement/x",
+            json!({"mfa_method_ids": method, "auth_method_accessors": "x"}),
+            "one of the auth method accessors provided is invalid",
+        ),
+        (
+            "mfa/login-enforcement/x",
+            json!({"mfa_method_ids": method, "identity_entity_ids": "x"}),
+            "one of the provided entity ids doesn't exist",
+        ),
+        (
+            "mfa/login-enforcement/x",
+            json!({"mfa_method_ids": method, "identity_group_ids": "x"}),
+            "one of the provided group ids doesn't exist",
+        ),
+    ] {
+        let refused = lab.mount.ask(Operation::Write, path, &body).unwrap_err();
+        assert_eq!(refused, Failure::bad(why), "{path} {body}");
+    }
+    for service in ["duo", "okta", "pingid"] {
+        let refused = lab
+            .mount
+            .ask(Operation::Write, &format!("mfa/method/{service}"), "{}");
+        assert!(refused.unwrap_err().to_string().contains("not supported"));
+    }
+    let shown = lab
+        .mount
+        .data(Operation::Read, &format!("mfa/method/{method}"), "{}")
+        .unwrap();
+    let want = json!({
+        "algorithm": "SHA1", "digits": 6, "id": method, "issuer": "bank", "key_size": 20, "max_validation_attempts": 5, "name": "app",
+        "namespace_id": "root", "namespace_path": "", "period": 30, "qr_size": 200, "skew": 1, "type": "totp",
+    });
+    assert_eq!(shown, want);
+    let path = format!("mfa/method/totp/{method}");
+    let used = lab.mount.ask(Operation::Delete, &path, "{}").unwrap_err();
+    assert!(
+        used.to_string().starts_with("the MFA method is still used"),
+        "{used}"
+    );
+    lab.mount
+        .ask(Operation::Delete, "mfa/login-enforcement/all", "{}")
+        .unwrap();
+    lab.mount.ask(Operation::Delete, &path, "{}").unwrap();
+    assert!(
+        !lab.mount
+            .data
+            .all()
+            .iter()
+            .any(|(path, _)| path.starts_with("mfa-"))
+    );
+}
+
+#[tokio::test]
+async fn a_merge_moves_a_secret_and_replaces_one_only_with_force() {
+    for (has_secret, force, is_moved) in [
+        (false, false, true),
+        (true, false, false),
+        (true, true, true),
+    ] {
+        let mut lab = Lab::new();
+        assert_eq!(lab.check("app", &lab.code(0)).await, Verdict::Right);
+        let target = lab
+            .mount
+            .data(Operation::Write, "entity", json!({}))
+            .unwrap()["id"]
+            .clone();
+        if has_secret {
+            let body = json!({"method_id": lab.method, "entity_id": target});
+            lab.mount
+                .data(Operation::Write, "mfa/method/totp/admin-generate", body)
+                .unwrap();
+        }
+        let body = json!({"to_entity_id": target, "from_entity_ids": lab.entity, "force": force});
+        let answer = lab
+            .mount
+            .run(Operation::Write, "entity/merge", body)
+            .await
+            .unwrap();
+        assert_eq!(answer.warnings.is_empty(), is_moved);
+        let source = std::mem::replace(&mut lab.entity, target.as_str().unwrap().to_owned());
+        let stored = lab.mount.data.all();
+        assert!(
+            !stored
+                .iter()
+                .any(|(path, _)| path.starts_with("mfa-") && path.contains(&source))
+        );
+        assert_ne!(
+            lab.check("app", &lab.code(0)).await,
+            Verdict::Right,
+            "the code was used"
+        );
+        assert_eq!(
+            lab.check("app", &lab.code(1)).await == Verdict::Right,
+            is_moved
+        );
+    }
+}

@@ -1,0 +1,162 @@
+//! Stores OIDC keys, roles, scopes and clients that come from another server. No key is rotated.
+
+use std::collections::BTreeMap;
+
+use strongroom_kit::{Failure, Seconds, Secret, Transaction, table::is_name};
+
+use super::{
+    clients::{ById, Client, Scope},
+    jwk,
+    keys::NamedKey,
+    roles::Role,
+    signing::make_now,
+    template,
+};
+use crate::import::check_id;
+
+/// The members of a JSON Web Key (RFC 7517), with `kid` and `alg`.
+pub type Jwk = BTreeMap<String, Secret>;
+
+/// A named key.
+#[derive(Debug, Default)]
+pub struct OidcKey {
+    /// That of keys that are generated later, such as `RS256`.
+    pub algorithm: String,
+    /// Seconds.
+    pub rotation_period: u64,
+    /// Seconds.
+    pub verification_ttl: u64,
+    /// `*` allows all.
+    pub allowed_client_ids: Vec<String>,
+    /// The private key that signs, then the next one. Missing ones are generated.
+    pub signing: Vec<Jwk>,
+    /// Earlier public keys, and until when they are published, in milliseconds since the Unix epoch.
+    pub retired: Vec<(Jwk, u64)>,
+    /// Milliseconds since the Unix epoch.
+    pub next_rotation: u64,
+}
+
+fn check_name(name: &str) -> Result<(), Failure> {
+    if is_name(name) {
+        return Ok(());
+    }
+    Err(Failure::BadRequest(format!("{name:?} is not a valid name")))
+}
+
+/// Stores a named key and its public keys.
+pub fn oidc_key(store: &Transaction<'_>, name: &str, key: OidcKey) -> Result<(), Failure> {
+    check_name(name)?;
+    let algorithm = jwk::algorithm(&key.algorithm)?;
+    let mut pairs = Vec::new();
+    for given in key.signing.iter().take(2) {
+        pairs.push((jwk::private(given)?, jwk::public(given, None)?));
+    }
+    if pairs.len() == 1 {
+        pairs.push(make_now(algorithm)?);
+    }
+    for (private, public) in &pairs {
+        store.put(&private.id, public)?;
+    }
+    let mut retired = Vec::new();
+    for (given, until) in &key.retired {
+        let id = jwk::key_id(given)?;
+        store.put(id, &jwk::public(given, Some(*until))?)?;
+        retired.push((id.to_owned(), *until));
+    }
+    let mut private = pairs.into_iter().map(|(private, _)| private);
+    let signing = private.next().zip(private.next());
+    let stored = NamedKey {
+        algorithm,
+        rotation_period: Seconds(key.rotation_period),
+        verification_ttl: Seconds(key.verification_ttl),
+        allowed_client_ids: key.allowed_client_ids,
+        // The first rotation generates the signing keys.
+        next_rotation: signing.as_ref().map_or(0, |_| key.next_rotation),
+        signing,
+        retired,
+    };
+    store.put(name, &stored)
+}
+
+/// An identity token role.
+#[derive(Debug, Default)]
+pub struct OidcRole {
+    /// The `aud` claim.
+    pub client_id: String,
+    /// The name of its key.
+    pub key: String,
+    /// Additional claims. See [`check_template`].
+    pub template: String,
+    /// Seconds.
+    pub ttl: u64,
+}
+
+/// Stores a role.
+pub fn oidc_role(store: &Transaction<'_>, name: &str, role: OidcRole) -> Result<(), Failure> {
+    check_name(name)?;
+    check_name(&role.key)?;
+    let stored = Role {
+        client_id: role.client_id,
+        key: role.key,
+        template: role.template,
+        ttl: Seconds(role.ttl),
+    };
+    store.put(name, &stored)
+}
+
+/// Stores a scope. See [`check_template`].
+pub fn oidc_scope(
+    store: &Transaction<'_>,
+    name: &str,
+    description: String,
+    template: String,
+) -> Result<(), Failure> {
+    check_name(name)?;
+    let stored = Scope {
+        description,
+        template,
+    };
+    store.put(name, &stored)
+}
+
+/// Fails for a claims template that a request could not set. Storing one is safe: it yields an error, or omits the reserved claims.
+pub fn check_template(text: &str) -> Result<(), Failure> {
+    template::check(text)
+}
+
+/// A client of the OIDC providers.
+#[derive(Debug, Default)]
+pub struct OidcClient {
+    /// 32 letters and digits.
+    pub client_id: String,
+    /// `None` for a public client.
+    pub client_secret: Option<Secret>,
+    /// Where authorization codes may be sent.
+    pub redirect_uris: Vec<String>,
+    /// Names of its assignments.
+    pub assignments: Vec<String>,
+    /// The name of its key.
+    pub key: String,
+    /// Seconds.
+    pub id_token_ttl: u64,
+    /// Seconds.
+    pub access_token_ttl: u64,
+}
+
+/// Stores a client.
+pub fn oidc_client(store: &Transaction<'_>, name: &str, client: OidcClient) -> Result<(), Failure> {
+    check_name(name)?;
+    check_name(&client.key)?;
+    check_id(&client.client_id)?;
+    store.put(&client.client_id, &ById(name.to_owned()))?;
+    let stored = Client {
+        client_id: client.client_id,
+        client_secret: client.client_secret,
+        redirect_uris: client.redirect_uris,
+        assignments: client.assignments,
+        key: client.key,
+        id_token_ttl: Seconds(client.id_token_ttl),
+        access_token_ttl: Seconds(client.access_token_ttl),
+    };
+    store.put(name, &stored)
+}

@@ -1,0 +1,126 @@
+//! Reads signing keys from JSON Web Keys (RFC 7517, 7518 and 8037).
+
+use std::collections::BTreeMap;
+
+use ::rsa::{BoxedUint, pkcs8::EncodePrivateKey as _};
+use aws_lc_rs::{
+    encoding::{AsDer as _, PublicKeyX509Der},
+    rsa::{KeyPair as RsaPair, PublicKey as RsaPublic, PublicKeyComponents},
+    signature::{EcdsaKeyPair, Ed25519KeyPair},
+};
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use strongroom_kit::{Failure, Secret};
+use zeroize::Zeroizing;
+
+use super::{
+    import::Jwk,
+    signing::{Algorithm, PrivateKey, PublicKey, Scheme},
+};
+use crate::import::check_id;
+
+/// The members that may be published.
+const PUBLIC_MEMBERS: [&str; 9] = ["alg", "crv", "e", "kid", "kty", "n", "use", "x", "y"];
+
+fn malformed<E>(_: E) -> Failure {
+    Failure::bad("a JSON Web Key is malformed")
+}
+
+fn member<'k>(jwk: &'k Jwk, name: &str) -> Result<&'k str, Failure> {
+    let found = jwk.get(name).map(Secret::reveal);
+    found.ok_or_else(|| Failure::BadRequest(format!("a JSON Web Key lacks the member {name:?}")))
+}
+
+fn binary(jwk: &Jwk, name: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    let bytes = BASE64_URL_SAFE_NO_PAD.decode(member(jwk, name)?);
+    bytes.map(Zeroizing::new).map_err(malformed)
+}
+
+/// The algorithm of this name, such as `RS256`.
+pub(super) fn algorithm(name: &str) -> Result<Algorithm, Failure> {
+    serde_json::from_value(name.into()).map_err(|_| Failure::bad("unknown signing algorithm"))
+}
+
+/// The ID, which can be a part of a path.
+pub(super) fn key_id(jwk: &Jwk) -> Result<&str, Failure> {
+    let id = member(jwk, "kid")?;
+    check_id(id).map(|()| id)
+}
+
+/// The public key in the form that signatures are verified with.
+fn verification_key(jwk: &Jwk, algorithm: Algorithm) -> Result<Vec<u8>, Failure> {
+    Ok(match algorithm.scheme().0 {
+        Scheme::Rsa(_) => {
+            let components = PublicKeyComponents {
+                n: binary(jwk, "n")?.to_vec(),
+                e: binary(jwk, "e")?.to_vec(),
+            };
+            let der: PublicKeyX509Der<'_> = components.as_der().map_err(malformed)?;
+            let key = RsaPublic::from_der(der.as_ref()).map_err(malformed)?;
+            key.as_ref().to_vec()
+        }
+        Scheme::Ecdsa(..) => {
+            // An uncompressed point.
+            let mut point = vec![4_u8];
+            point.extend_from_slice(&binary(jwk, "x")?);
+            point.extend_from_slice(&binary(jwk, "y")?);
+            point
+        }
+        Scheme::Ed25519 => binary(jwk, "x")?.to_vec(),
+    })
+}
+
+/// The public part of a key.
+pub(super) fn public(jwk: &Jwk, until: Option<u64>) -> Result<PublicKey, Failure> {
+    let algorithm = algorithm(member(jwk, "alg")?)?;
+    let mut published = BTreeMap::new();
+    for name in PUBLIC_MEMBERS {
+        if let Some(value) = jwk.get(name) {
+            published.insert(name.to_owned(), value.reveal().to_owned());
+        }
+    }
+    Ok(PublicKey {
+        algorithm,
+        key: BASE64_URL_SAFE_NO_PAD.encode(verification_key(jwk, algorithm)?),
+        jwk: published,
+        until,
+    })
+}
+
+/// Fails unless the private part matches the public one.
+pub(super) fn private(jwk: &Jwk) -> Result<PrivateKey, Failure> {
+    let algorithm = algorithm(member(jwk, "alg")?)?;
+    let pkcs8: Zeroizing<Vec<u8>> = Zeroizing::new(match algorithm.scheme().0 {
+        Scheme::Rsa(_) => {
+            let number = |name: &str| {
+                binary(jwk, name).map(|bytes| BoxedUint::from_be_slice_vartime(bytes.as_slice()))
+            };
+            let primes = vec![number("p")?, number("q")?];
+            let key = ::rsa::PrivateKey::from_components(
+                number("n")?,
+                number("e")?,
+                number("d")?,
+                primes,
+            );
+            let der = key.map_err(malformed)?.to_pkcs8_der().map_err(malformed)?;
+            RsaPair::from_pkcs8(der.as_bytes()).map_err(malformed)?;
+            der.as_bytes().to_vec()
+        }
+        Scheme::Ecdsa(scheme, _) => {
+            let (scalar, point) = (binary(jwk, "d")?, verification_key(jwk, algorithm)?);
+            let pair = EcdsaKeyPair::from_private_key_and_public_key(scheme, &scalar, &point);
+            let der = pair.map_err(malformed)?.to_pkcs8v1().map_err(malformed)?;
+            der.as_ref().to_vec()
+        }
+        Scheme::Ed25519 => {
+            let (seed, point) = (binary(jwk, "d")?, binary(jwk, "x")?);
+            let pair = Ed25519KeyPair::from_seed_and_public_key(&seed, &point);
+            let der = pair.map_err(malformed)?.to_pkcs8().map_err(malformed)?;
+            der.as_ref().to_vec()
+        }
+    });
+    Ok(PrivateKey {
+        id: key_id(jwk)?.to_owned(),
+        algorithm,
+        key: BASE64_URL_SAFE_NO_PAD.encode(pkcs8.as_slice()).into(),
+    })
+}

@@ -1,0 +1,213 @@
+//! What a role's tokens say besides the usual: a JSON object with places (`{{identity.entity.name}}`) for what is known of an entity.
+//! Values go in as JSON, so that no name or metadata of an entity, alias or group can change the other claims.
+
+use serde_json::{Map, Value, json};
+use strongroom_kit::{Failure, duration, fields::Texts};
+
+use crate::{AliasFacts, Standing};
+
+/// What only the server says.
+const RESERVED: [&str; 10] = [
+    "iat",
+    "aud",
+    "exp",
+    "iss",
+    "sub",
+    "namespace",
+    "nonce",
+    "auth_time",
+    "at_hash",
+    "c_hash",
+];
+
+/// Finds what cannot be.
+pub(crate) fn check(template: &str) -> Result<(), Failure> {
+    let claims = render(template, &Standing::default(), 0)?;
+    match claims.keys().find(|name| RESERVED.contains(&name.as_str())) {
+        Some(name) => Err(Failure::BadRequest(format!(
+            "top level key {name:?} not allowed. Restricted keys: {}",
+            RESERVED.join(", ")
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Rejects a time offset that version 0.1.0 cannot parse, in a cluster at feature level `active`.
+pub(crate) fn require_level(template: &str, active: u32) -> Result<(), Failure> {
+    let places = template
+        .split("{{")
+        .skip(1)
+        .filter_map(|part| part.split_once("}}"));
+    let mut offsets =
+        places.filter_map(|(place, _)| place.trim().strip_prefix("time.now.")?.split_once('.'));
+    offsets.try_for_each(|(_, by)| duration::require_level("a time offset", by, active))
+}
+
+/// What the template says of `who`. `now` is in seconds.
+pub(crate) fn fill(
+    template: &str,
+    who: &Standing,
+    now: u64,
+) -> Result<Map<String, Value>, Failure> {
+    let mut claims = render(template, who, now)?;
+    // `check` cannot see a claim whose name comes from the entity's data.
+    claims.retain(|name, _| !RESERVED.contains(&name.as_str()));
+    Ok(claims)
+}
+
+fn render(template: &str, who: &Standing, now: u64) -> Result<Map<String, Value>, Failure> {
+    if template.is_empty() {
+        return Ok(Map::new());
+    }
+    let mut parts = template.split("{{");
+    let mut json = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (place, rest) = part.split_once("}}").ok_or_else(|| {
+            Failure::bad("error parsing template: unbalanced templating characters")
+        })?;
+        let value = value(place.trim(), who, now)
+            .ok_or_else(|| Failure::bad("error parsing template: a placeholder has no value"))?;
+        json.push_str(&value.to_string());
+        json.push_str(rest);
+    }
+    serde_json::from_str(&json).map_err(|_| {
+        Failure::bad("error parsing template JSON: the template must be a JSON object")
+    })
+}
+
+fn value(place: &str, who: &Standing, now: u64) -> Option<Value> {
+    if let Some(time) = place.strip_prefix("time.now") {
+        let time = match time.split_once('.') {
+            None if time.is_empty() => now,
+            Some(("", change)) => match change.split_once('.')? {
+                ("plus", by) => now.saturating_add(duration::parse(by)?),
+                ("minus", by) => now.saturating_sub(duration::parse(by)?),
+                _ => return None,
+            },
+            _ => return None,
+        };
+        return Some(time.into());
+    }
+    let entity = &who.entity;
+    match place.strip_prefix("identity.entity.")? {
+        "id" => Some(json!(entity.id)),
+        "name" => Some(json!(entity.name)),
+        "groups.ids" => Some(who.groups.iter().map(|group| json!(group.id)).collect()),
+        "groups.names" => Some(who.groups.iter().map(|group| json!(group.name)).collect()),
+        rest => match rest.strip_prefix("aliases.") {
+            Some(rest) => {
+                let (mount, field) = rest.split_once('.')?;
+                let nobody = AliasFacts::default();
+                let alias = entity.aliases.get(mount).unwrap_or(&nobody);
+                match field {
+                    "id" => Some(json!(alias.id)),
+                    "name" => Some(json!(alias.name)),
+                    field => metadata(field, "custom_metadata", &alias.custom_metadata)
+                        .or_else(|| metadata(field, "metadata", &alias.metadata)),
+                }
+            }
+            None => metadata(rest, "metadata", &entity.metadata),
+        },
+    }
+}
+
+/// All of it, or one value (`metadata.team`): empty if there is none.
+fn metadata(place: &str, name: &str, texts: &Texts) -> Option<Value> {
+    match place.strip_prefix(name)? {
+        "" => Some(json!(texts)),
+        key => {
+            let text = texts.get(key.strip_prefix('.')?);
+            Some(text.cloned().unwrap_or_default().into())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{EntityFacts, GroupFacts};
+
+    #[test]
+    fn places_are_filled_with_json() {
+        let texts = |value: &str| Texts::from([("team".to_owned(), value.to_owned())]);
+        let alias = AliasFacts {
+            name: "bob".to_owned(),
+            metadata: texts("m"),
+            custom_metadata: texts("c"),
+            ..AliasFacts::default()
+        };
+        let who = Standing {
+            entity: EntityFacts {
+                name: r#"Bob","admin":"yes"#.to_owned(),
+                metadata: texts("t"),
+                aliases: [("a1".to_owned(), alias)].into(),
+                ..EntityFacts::default()
+            },
+            groups: vec![GroupFacts {
+                name: "dev".to_owned(),
+                ..GroupFacts::default()
+            }],
+            policies: Vec::new(),
+        };
+        let none = || Err("a placeholder has no value");
+        for (template, want) in [
+            ("", Ok(json!({}))),
+            (r#"{"a":1}"#, Ok(json!({ "a": 1 }))),
+            (
+                r#"{"a":{{identity.entity.name}}}"#,
+                Ok(json!({ "a": "Bob\",\"admin\":\"yes" })),
+            ),
+            (
+                r#"{"a":{"b":{{ identity.entity.metadata.team }}}}"#,
+                Ok(json!({ "a": { "b": "t" } })),
+            ),
+            (
+                r#"{"a":{{identity.entity.metadata}}}"#,
+                Ok(json!({ "a": { "team": "t" } })),
+            ),
+            (
+                r#"{"a":{{identity.entity.metadata.none}}}"#,
+                Ok(json!({ "a": "" })),
+            ),
+            (
+                r#"{"a":{{identity.entity.groups.names}}}"#,
+                Ok(json!({ "a": ["dev"] })),
+            ),
+            (
+                r#"{"a":{{identity.entity.aliases.a1.name}}}"#,
+                Ok(json!({ "a": "bob" })),
+            ),
+            (
+                r#"{"a":{{identity.entity.aliases.a1.metadata.team}}}"#,
+                Ok(json!({ "a": "m" })),
+            ),
+            (
+                r#"{"a":{{identity.entity.aliases.a1.custom_metadata.team}}}"#,
+                Ok(json!({ "a": "c" })),
+            ),
+            (
+                r#"{"a":{{identity.entity.aliases.no.name}}}"#,
+                Ok(json!({ "a": "" })),
+            ),
+            (
+                r#"{"a":{{time.now}},"b":{{time.now.plus.1h}},"c":{{time.now.minus.10s}}}"#,
+                Ok(json!({ "a": 100, "b": 3700, "c": 90 })),
+            ),
+            (r#"{"a":{{time.now.plus}}}"#, none()),
+            (r#"{"a":{{time.nowhere}}}"#, none()),
+            (r#"{"a":{{identity.nope}}}"#, none()),
+            (r#"{"a":{{identity.entity.metadatax}}}"#, none()),
+            (r#"{"a":{{identity.entity.name}"#, Err("unbalanced")),
+            ("[1]", Err("must be a JSON object")),
+        ] {
+            match (fill(template, &who, 100), want) {
+                (Ok(got), Ok(want)) => assert_eq!(Value::Object(got), want, "{template}"),
+                (Err(got), Err(want)) => {
+                    assert!(got.to_string().contains(want), "{template}: {got}")
+                }
+                (got, want) => panic!("{template}: {got:?}, not {want:?}"),
+            }
+        }
+        assert!(check(r#"{"sub":"x"}"#).is_err() && check(r#"{"a":{"sub":"x"}}"#).is_ok());
+    }
+}

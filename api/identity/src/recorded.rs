@@ -1,0 +1,84 @@
+//! Runs a request of a recording. The tests of `strongroom-engines` include this file too.
+//!
+//! A recording has a request in one line (`PUT data/a {"data":{}}`) and its response in the next: status, then the body without what the
+//! pipeline adds. Times are written `TIME`, and long messages are Strongroom's own.
+
+use serde_json::{Map, Value, json};
+use strongroom_kit::{Answer, Failure, Operation, testing::TestMount};
+
+/// The answer to a line of a recording, as the next line has it.
+pub(crate) fn answer(mount: &TestMount, request: &str) -> String {
+    let mut parts = request.splitn(3, ' ');
+    let operation = match parts.next().unwrap() {
+        "GET" => Operation::Read,
+        "LIST" => Operation::List,
+        "PUT" => Operation::Write,
+        "PATCH" => Operation::Patch,
+        "DELETE" => Operation::Delete,
+        other => panic!("{other}"),
+    };
+    let path = parts.next().unwrap().trim_start_matches('/');
+    let (path, query) = path.split_once('?').unwrap_or((path, ""));
+    let query = query.split('&').filter_map(|pair| pair.split_once('='));
+    let query: Map<_, _> = query
+        .map(|(name, value)| (name.to_owned(), value.into()))
+        .collect();
+    let body = parts.next().map(str::to_owned);
+    let fields = body.unwrap_or_else(|| Value::Object(query).to_string());
+    told(mount.ask(operation, path, fields))
+}
+
+fn told(answer: Result<Answer, Failure>) -> String {
+    let (status, body) = match answer {
+        Ok(answer) => body(&answer),
+        Err(failure) => {
+            let status = match failure {
+                Failure::BadRequest(_) => 400,
+                Failure::NotFound => return r#"404 {"errors":[]}"#.to_owned(),
+                Failure::UnsupportedOperation => 405,
+                other => panic!("{other:?}"),
+            };
+            (status, Some(json!({ "errors": [failure.to_string()] })))
+        }
+    };
+    let body = body.map(|body| format!(" {body}")).unwrap_or_default();
+    format!("{status}{body}")
+}
+
+fn body(answer: &Answer) -> (u16, Option<Value>) {
+    let status = answer.status;
+    if answer.data.is_none() && answer.warnings.is_empty() {
+        return (status.unwrap_or(204), None);
+    }
+    let data = answer.data.as_ref();
+    let data = data.map(|data| serde_json::from_slice(data).unwrap());
+    let mut body = json!({ "data": without_times(data.unwrap_or_default()) });
+    if answer.lease_duration > 0 {
+        body["lease_duration"] = answer.lease_duration.into();
+    }
+    if !answer.warnings.is_empty() {
+        body["warnings"] = json!(answer.warnings);
+    }
+    (status.unwrap_or(200), Some(body))
+}
+
+/// `value` with `TIME` for every time, whose form is checked.
+fn without_times(value: Value) -> Value {
+    match value {
+        Value::Object(fields) => fields
+            .into_iter()
+            .map(|(name, value)| match value {
+                Value::String(time) if name.ends_with("_time") && !time.is_empty() => {
+                    assert!(
+                        time.ends_with('Z') && time.parse::<jiff::Timestamp>().is_ok(),
+                        "{time}"
+                    );
+                    (name, "TIME".into())
+                }
+                value => (name, without_times(value)),
+            })
+            .collect(),
+        Value::Array(items) => items.into_iter().map(without_times).collect(),
+        value => value,
+    }
+}

@@ -1,0 +1,317 @@
+//! Counts what a group with many subgroups costs, and takes such a group from feature level 1 to 2.
+
+use std::{collections::BTreeSet, sync::Mutex};
+
+use async_trait::async_trait;
+use serde_json::{Value, json};
+use strongroom_kit::{
+    Cx, Failure, Fields, Gathered, Lease, Name, Operation, Rows, Stored, Transaction,
+    testing::{MemoryRows, TestMount},
+};
+
+use super::{
+    groups,
+    records::{Entity, Group, save},
+    standing,
+    tests::{check, now, within},
+};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Cost {
+    /// Values that were read, and names that were listed.
+    rows_read: usize,
+    bytes_read: usize,
+    bytes_written: usize,
+    commits: usize,
+}
+
+/// Counts, rejects commits above the default `max_entry_size`, and calls `before_commit` with the number of commits so far.
+struct Meter<'a> {
+    data: &'a MemoryRows,
+    cost: Mutex<Cost>,
+    before_commit: &'a (dyn Fn(usize) + Sync),
+}
+
+#[async_trait]
+impl Rows for Meter<'_> {
+    fn feature_level(&self) -> u32 {
+        self.data.feature_level()
+    }
+
+    async fn get(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, Failure> {
+        let stored = self.data.get(path, wrapped).await?;
+        let mut cost = self.cost.lock().unwrap();
+        cost.rows_read += 1;
+        cost.bytes_read += stored.as_ref().map_or(0, |it| it.value.len());
+        Ok(stored)
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<String>, Failure> {
+        let names = self.data.list(folder).await?;
+        self.cost.lock().unwrap().rows_read += names.len();
+        Ok(names)
+    }
+
+    async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
+        let values = gathered.writes.iter().filter_map(|it| it.value.as_ref());
+        // An encrypted path takes about 150 bytes.
+        let paths = gathered.writes.len() + gathered.reads.len();
+        let bytes = values.map(|it| it.len()).sum::<usize>() + 150 * paths;
+        if bytes > 1 << 20 {
+            return Err(Failure::EntryTooLarge("too large".to_owned()));
+        }
+        // On a thread without a runtime, so that it can send requests.
+        let (hook, commits) = (self.before_commit, self.cost.lock().unwrap().commits);
+        std::thread::scope(|scope| scope.spawn(|| hook(commits)).join().unwrap());
+        Rows::commit(self.data, gathered, lease).await?;
+        let mut cost = self.cost.lock().unwrap();
+        cost.bytes_written += bytes;
+        cost.commits += 1;
+        Ok(())
+    }
+}
+
+enum Request {
+    Write(Value),
+    Delete(String),
+    /// What a login or a policy check reads of the entity `user`.
+    Rights,
+}
+
+/// Executes `request` once, without retrying a conflict.
+fn attempt(
+    mount: &TestMount<'_>,
+    request: Request,
+    before_commit: &(dyn Fn(usize) + Sync),
+) -> Result<Cost, Failure> {
+    let meter = Meter {
+        data: &mount.data,
+        cost: Mutex::default(),
+        before_commit,
+    };
+    let fields = Fields::from(serde_json::Map::new());
+    now(mount.within(&fields, async |cx| {
+        let store = &Transaction::new(&meter);
+        let cx = Cx { store, ..cx };
+        match request {
+            Request::Write(body) => {
+                groups::change(cx, serde_json::from_value(body).unwrap()).await?;
+            }
+            Request::Delete(name) => groups::remove_named(cx, Name { name }).await?,
+            Request::Rights => assert_eq!(standing(store, "user").await?.unwrap().policies, ["p"]),
+        }
+        store.save().await
+    }))?;
+    Ok(meter.cost.into_inner().unwrap())
+}
+
+fn cost(mount: &TestMount<'_>, request: Request) -> Cost {
+    attempt(mount, request, &|_| {}).unwrap()
+}
+
+/// As long as a generated ID. It is also the group's name.
+fn id(n: usize) -> String {
+    format!("{n:036}")
+}
+
+fn ids(count: usize) -> Vec<String> {
+    (0..count).map(id).collect()
+}
+
+fn nest(parent: &str, members: &[String]) -> Request {
+    Request::Write(json!({ "id": parent, "member_group_ids": members }))
+}
+
+fn set_policies() -> Request {
+    Request::Write(json!({ "id": "parent", "policies": ["p"] }))
+}
+
+/// Unlinked groups: `count` numbered ones, `parent`, `a` and `b`. The entity `user` is in the first.
+fn filled(level: u32, count: usize) -> TestMount<'static> {
+    let mount = TestMount::new(&crate::TABLE);
+    mount.data.set_feature_level(level);
+    let named = ["parent", "a", "b"].map(str::to_owned);
+    let group = |id: String| Group {
+        name: id.clone(),
+        id,
+        ..Group::default()
+    };
+    let groups: Vec<_> = ids(count).into_iter().chain(named).map(group).collect();
+    let user = Entity {
+        id: "user".to_owned(),
+        groups: BTreeSet::from([id(0)]),
+        ..Entity::default()
+    };
+    within(&mount.data, async |store| {
+        save(store, &[], &groups)?;
+        save(store, &[], &[user])
+    });
+    mount
+}
+
+/// At level 2, with a `parent` that got `count` subgroups at level 1. The group `a` is not among them.
+fn upgraded(count: usize) -> TestMount<'static> {
+    let mount = filled(1, count);
+    cost(&mount, nest("parent", &ids(count)));
+    mount.data.set_feature_level(2);
+    mount
+}
+
+fn parent(mount: &TestMount<'_>) -> Group {
+    within(&mount.data, async |store| store.need("parent").await)
+}
+
+fn assert_subgroups(mount: &TestMount<'_>, expected: &[String]) {
+    let group = mount.data(Operation::Read, "group/id/parent", "{}");
+    assert_eq!(group.unwrap()["member_group_ids"], json!(expected));
+    check(&mount.data);
+}
+
+#[test]
+fn single_operations_cost_the_same_with_ten_times_the_subgroups() {
+    for level in [1, 2] {
+        let [few, many] = [100, 1000].map(|count| {
+            let mount = filled(level, count + 1);
+            cost(&mount, nest("parent", &ids(count)));
+            cost(&mount, nest("a", &["b".to_owned()]));
+            mount.data.set_feature_level(2);
+            // Converts what level 1 has written.
+            cost(&mount, set_policies());
+            let one_more = cost(&mount, nest("parent", &ids(count + 1)));
+            // The request names all subgroups, so their names are listed.
+            assert!(one_more.rows_read < count + 10, "{one_more:?}");
+            let costs = [
+                Request::Rights,
+                set_policies(),
+                Request::Delete(id(count)),
+                nest("b", &["parent".to_owned()]),
+            ]
+            .map(|request| cost(&mount, request));
+            assert_subgroups(&mount, &ids(count));
+            (one_more.bytes_read, one_more.bytes_written, costs)
+        });
+        assert_eq!(few, many, "written at level {level}");
+    }
+}
+
+#[test]
+fn setting_subgroups_and_deleting_their_parent_are_linear() {
+    // More than one record could list.
+    let [few, many] = [3000, 30_000].map(|count| {
+        let mount = filled(2, count);
+        let set = cost(&mount, nest("parent", &ids(count)));
+        let group = mount.data(Operation::Read, "group/id/parent", "{}");
+        assert_eq!(group.unwrap()["member_group_ids"], json!(ids(count)));
+        let delete = cost(&mount, Request::Delete("parent".to_owned()));
+        // The record and the name of each other group, and three rows of the entity.
+        assert_eq!(mount.data.all().len(), 2 * (count + 2) + 3);
+        [set, delete].map(|it| [it.rows_read, it.bytes_read, it.bytes_written])
+    });
+    for (few, many) in few.as_flattened().iter().zip(many.as_flattened()) {
+        assert!(*many <= 11 * few, "{few} and {many}");
+    }
+}
+
+#[test]
+fn level_1_stores_no_subgroup_rows() {
+    let mount = filled(1, 101);
+    cost(&mount, nest("parent", &ids(101)));
+    cost(&mount, set_policies());
+    cost(&mount, Request::Delete(id(100)));
+    let stored = serde_json::to_value(parent(&mount)).unwrap();
+    assert_eq!(stored["members"], json!(ids(100)));
+    assert_eq!(stored.get("has_subgroup_rows"), None);
+    assert_subgroups(&mount, &ids(100));
+}
+
+#[test]
+fn the_first_write_at_level_2_converts_a_long_list() {
+    for (request, left) in [
+        (set_policies(), 2000),
+        (Request::Delete(id(1999)), 1999),
+        (nest("parent", &ids(1990)), 1990),
+    ] {
+        let mount = upgraded(2000);
+        let version = parent(&mount).version;
+        let converting = cost(&mount, request);
+        assert!(converting.commits <= 6, "{converting:?}");
+        assert!(parent(&mount).members.is_empty());
+        assert_eq!(parent(&mount).version, version + 1);
+        assert_subgroups(&mount, &ids(left));
+    }
+}
+
+#[test]
+fn a_conversion_neither_loses_nor_restores_a_link_that_changes_meanwhile() {
+    let mut expected = ids(800).split_off(1);
+    expected.push("a".to_owned());
+    for step in 0..4 {
+        let mount = upgraded(800);
+        let swap = |commits| {
+            if commits == step {
+                cost(&mount, nest("parent", &expected));
+            }
+        };
+        let outcome = attempt(&mount, set_policies(), &swap);
+        assert_eq!(outcome, Err(Failure::Overtaken), "{step}");
+        cost(&mount, set_policies());
+        assert_subgroups(&mount, &expected);
+    }
+}
+
+#[test]
+fn a_change_that_began_at_level_1_conflicts_with_a_conversion() {
+    let mount = upgraded(100);
+    mount.data.set_feature_level(1);
+    let body = json!({ "id": "parent", "member_group_ids": ids(99) });
+    let (_, removal) = now(mount.decide(Operation::Write, "group", body)).unwrap();
+    mount.data.set_feature_level(2);
+    let removal = Mutex::new(Some(removal));
+    // The rows are written, and the list is not emptied yet.
+    let commit = |commits| {
+        if let Some(removal) = removal.lock().unwrap().take_if(|_| commits == 2) {
+            assert!(!mount.data.commit(removal));
+            assert_subgroups(&mount, &ids(100));
+        }
+    };
+    attempt(&mount, set_policies(), &commit).unwrap();
+    assert!(removal.lock().unwrap().is_none());
+    assert_subgroups(&mount, &ids(100));
+}
+
+#[test]
+fn a_step_that_adds_rows_conflicts_with_the_deletion_of_the_parent() {
+    let mount = filled(2, 3000);
+    let deletion = Mutex::new(None);
+    // The parent is marked by then, and a step changes nothing in its record.
+    let overtake = |commits| {
+        if commits == 2 {
+            let store = Transaction::new(&mount.data);
+            now(store.need::<Group>("parent")).unwrap();
+            store.remove::<Group>("parent");
+            *deletion.lock().unwrap() = Some(store.finish());
+        }
+    };
+    attempt(&mount, nest("parent", &ids(3000)), &overtake).unwrap();
+    assert!(!mount.data.commit(deletion.into_inner().unwrap().unwrap()));
+}
+
+#[test]
+fn a_cycle_through_lists_and_rows_is_refused() {
+    let mount = filled(1, 200);
+    let chain = ids(200);
+    for (n, pair) in chain.windows(2).enumerate() {
+        mount.data.set_feature_level(if n < 100 { 1 } else { 2 });
+        cost(&mount, nest(&pair[0], &pair[1..]));
+    }
+    for (outer, inner) in [(199, 0), (199, 100), (199, 198), (101, 99), (150, 20)] {
+        let refused = attempt(&mount, nest(&chain[outer], &[id(inner)]), &|_| {});
+        let refused = refused.unwrap_err().to_string();
+        assert!(refused.starts_with("cyclic"), "{refused}");
+    }
+    // Decided by the downward search, which lists the rows of `a`, so the chain is not read to its end.
+    cost(&mount, nest("a", &["b".to_owned()]));
+    let below = cost(&mount, nest(&chain[199], &["a".to_owned()]));
+    assert!(below.rows_read < chain.len(), "{below:?}");
+    check(&mount.data);
+}

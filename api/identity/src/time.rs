@@ -1,0 +1,13 @@
+//! Times in responses.
+
+use jiff::Timestamp;
+
+/// RFC 3339; empty for what lies after the year 9999.
+#[must_use]
+pub fn rfc3339(ms: u64) -> String {
+    let time = i64::try_from(ms).map(Timestamp::from_millisecond);
+    let Ok(Ok(time)) = time else {
+        return String::new();
+    };
+    time.to_string()
+}

@@ -1,0 +1,240 @@
+//! Time-based one-time codes (RFC 6238), and what authenticator apps are set up with.
+
+use std::sync::LazyLock;
+
+use aws_lc_rs::{constant_time, hmac};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use data_encoding::{BASE32_NOPAD, Encoding};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use qrcode::{Color, QrCode};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Failure, Secret, aside::aside, encoding};
+use zeroize::Zeroizing;
+
+/// Hash algorithm of TOTP codes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Algorithm {
+    /// Supported by all authenticator apps.
+    #[default]
+    #[serde(rename = "SHA1")]
+    Sha1,
+    #[serde(rename = "SHA256")]
+    Sha256,
+    #[serde(rename = "SHA512")]
+    Sha512,
+}
+
+impl Algorithm {
+    const ALL: [(&'static str, Self); 3] = [
+        ("SHA1", Self::Sha1),
+        ("SHA256", Self::Sha256),
+        ("SHA512", Self::Sha512),
+    ];
+
+    pub fn of(name: &str) -> Option<Self> {
+        let found = Self::ALL.iter().find(|(its, _)| *its == name);
+        found.map(|(_, algorithm)| *algorithm)
+    }
+
+    fn name(self) -> &'static str {
+        let found = Self::ALL.iter().find(|(_, its)| *its == self);
+        found.map_or("", |(name, _)| name)
+    }
+
+    fn hmac(self) -> hmac::Algorithm {
+        match self {
+            Self::Sha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
+            Self::Sha256 => hmac::HMAC_SHA256,
+            Self::Sha512 => hmac::HMAC_SHA512,
+        }
+    }
+}
+
+/// How codes are made.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct Manner {
+    pub algorithm: Algorithm,
+    /// 6 or 8.
+    pub digits: u32,
+    /// Seconds for which a code is shown: never 0.
+    pub period: u64,
+    /// How many codes before and after the one of now are good too: 0 or 1.
+    pub skew: u64,
+}
+
+/// Many services generate a key as random characters, so the spare bits of the last one are not zero.
+static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
+    let mut specification = BASE32_NOPAD.specification();
+    specification.check_trailing_bits = false;
+    specification.encoding().unwrap_or(BASE32_NOPAD)
+});
+
+/// The bytes of a key as apps show it; `None`: it is none.
+pub(crate) fn decode(key: &str) -> Option<Zeroizing<Vec<u8>>> {
+    let key = Zeroizing::new(
+        encoding::trimmed(key)
+            .trim_end_matches('=')
+            .to_ascii_uppercase(),
+    );
+    let bytes = BASE32.decode(key.as_bytes()).ok()?;
+    Some(Zeroizing::new(bytes)).filter(|bytes| !bytes.is_empty())
+}
+
+/// A key as apps take it.
+pub(crate) fn encode(key: &[u8]) -> Zeroizing<String> {
+    Zeroizing::new(BASE32_NOPAD.encode(key))
+}
+
+impl Manner {
+    /// Number of the period that a time (seconds since the Unix epoch) lies in.
+    pub fn step(&self, now: u64) -> u64 {
+        now / self.period.max(1)
+    }
+
+    /// The code of a period.
+    pub fn code(&self, key: &[u8], step: u64) -> Zeroizing<String> {
+        let key = hmac::Key::new(self.algorithm.hmac(), key);
+        let mac = hmac::sign(&key, &step.to_be_bytes());
+        // RFC 4226, 5.3: the last four bits say where the number begins.
+        let mac = mac.as_ref();
+        let at = usize::from(mac.last().copied().unwrap_or_default() & 0xf);
+        let bytes = mac.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
+        let number = u32::from_be_bytes(bytes.unwrap_or_default()) & 0x7fff_ffff;
+        let width = usize::try_from(self.digits).unwrap_or_default();
+        let number = number % 10_u32.saturating_pow(self.digits);
+        Zeroizing::new(format!("{number:0width$}"))
+    }
+
+    /// The period that `code` is of, if it is good now.
+    pub fn find(&self, key: &[u8], code: &str, now: u64) -> Option<u64> {
+        let step = self.step(now);
+        let mut steps = step.saturating_sub(self.skew)..=step.saturating_add(self.skew);
+        steps.find(|step| {
+            let right = self.code(key, *step);
+            constant_time::verify_slices_are_equal(right.as_bytes(), code.as_bytes()).is_ok()
+        })
+    }
+
+    /// What an app is set up with.
+    pub fn url(&self, key: &str, issuer: &str, account: &str) -> Secret {
+        let text = |text| utf8_percent_encode(text, RESERVED);
+        Secret::from(format!(
+            "otpauth://totp/{}:{}?algorithm={}&digits={}&issuer={}&period={}&secret={key}",
+            text(issuer),
+            text(account),
+            self.algorithm.name(),
+            self.digits,
+            text(issuer),
+            self.period,
+        ))
+    }
+}
+
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~')
+    .remove(b'@');
+
+/// Modules of white that a QR code has around it.
+const MARGIN: usize = 4;
+
+/// The QR code of `url`, drawn in the CPU pool; none if `size` is 0.
+pub(crate) async fn barcode_of(url: &Secret, size: u32) -> Result<Option<Secret>, Failure> {
+    if size == 0 {
+        return Ok(None);
+    }
+    let url = url.clone();
+    aside(move || barcode(url.reveal(), size)).await?.map(Some)
+}
+
+/// `text` as a QR code: a PNG of so many pixels in base64.
+pub fn barcode(text: &str, size: u32) -> Result<Secret, Failure> {
+    let failed = |_| Failure::Internal("failed to generate a QR code".to_owned());
+    let code =
+        QrCode::new(text).map_err(|_| Failure::bad("the otpauth URL is too long for a QR code"))?;
+    let modules = code.width();
+    let pixels = usize::try_from(size).unwrap_or_default();
+    let scale = match pixels / (modules + 2 * MARGIN) {
+        0 => pixels / modules,
+        scale => scale,
+    };
+    if scale == 0 {
+        return Err(Failure::BadRequest(format!(
+            "qr_size is too small: this QR code needs {modules}x{modules} pixels"
+        )));
+    }
+    let colors = code.to_colors();
+    let before = (pixels - modules * scale) / 2;
+    let module = |pixel: usize| {
+        let at = pixel.checked_sub(before)? / scale;
+        (at < modules).then_some(at)
+    };
+    let is_dark = |x, y| {
+        let at = module(y).zip(module(x)).map(|(y, x)| y * modules + x);
+        at.and_then(|at| colors.get(at)) == Some(&Color::Dark)
+    };
+    // One bit for each pixel, a line at a time; a bit that is set is white.
+    let mut image = Vec::with_capacity(pixels * pixels.div_ceil(8));
+    for y in 0..pixels {
+        for byte in 0..pixels.div_ceil(8) {
+            let bits = (0..8).map(|bit| u8::from(!is_dark(byte * 8 + bit, y)) << (7 - bit));
+            image.push(bits.sum());
+        }
+    }
+    let mut file = Vec::new();
+    let mut encoder = png::Encoder::new(&mut file, size, size);
+    encoder.set_color(png::ColorType::Grayscale);
+    encoder.set_depth(png::BitDepth::One);
+    let mut writer = encoder.write_header().map_err(failed)?;
+    writer.write_image_data(&image).map_err(failed)?;
+    writer.finish().map_err(failed)?;
+    Ok(Secret::from(BASE64_STANDARD.encode(&file)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// RFC 6238, appendix B.
+    #[test]
+    fn codes_are_those_of_the_standard() {
+        let seed = |len| {
+            b"1234567890"
+                .iter()
+                .copied()
+                .cycle()
+                .take(len)
+                .collect::<Vec<_>>()
+        };
+        for (time, sha1, sha256, sha512) in [
+            (59, "94287082", "46119246", "90693936"),
+            (1_111_111_109, "07081804", "68084774", "25091201"),
+            (1_111_111_111, "14050471", "67062674", "99943326"),
+            (1_234_567_890, "89005924", "91819424", "93441116"),
+            (2_000_000_000, "69279037", "90698825", "38618901"),
+            (20_000_000_000, "65353130", "77737706", "47863826"),
+        ] {
+            for (algorithm, len, want) in [
+                (Algorithm::Sha1, 20, sha1),
+                (Algorithm::Sha256, 32, sha256),
+                (Algorithm::Sha512, 64, sha512),
+            ] {
+                let manner = Manner {
+                    algorithm,
+                    digits: 8,
+                    period: 30,
+                    skew: 1,
+                };
+                let step = manner.step(time);
+                assert_eq!(*manner.code(&seed(len), step), want);
+                for (later, found) in [(0, true), (30, true), (60, false)] {
+                    let found = found.then_some(step);
+                    assert_eq!(manner.find(&seed(len), want, time + later), found);
+                }
+            }
+        }
+    }
+}

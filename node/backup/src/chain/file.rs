@@ -1,0 +1,294 @@
+//! A change file: magic, header length, JSON header, encrypted changes.
+//!
+//! Invariants
+//! - The header needs no key, and is authentic only once the body has been decrypted.
+//! - Reading allocates in proportion to the input, which is bounded.
+
+use std::{collections::BTreeSet, io};
+
+use bytes::{Buf as _, Bytes};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use strongroom_raft::{Change, Effect};
+use strongroom_seal::{
+    config::SealConfig,
+    needs::Needs,
+    physical::KeyName,
+    wrap::{SealWrapper, wrapped_by},
+};
+
+const MAGIC: &[u8] = b"SRCHANGE";
+const FORMAT: u32 = 1;
+const MAX_HEADER: usize = 4 << 20;
+/// The size limit of a change file.
+pub const MAX_FILE: usize = 256 << 20;
+
+/// The plaintext part. IDs and digests are in hex.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Header {
+    pub cluster: String,
+    pub timeline: String,
+    pub chain: String,
+    /// The file holds all changes in `(after, through]`.
+    pub after: u64,
+    pub through: u64,
+    pub term: u64,
+    pub put_count: u64,
+    /// Times never decrease along a chain.
+    pub first_ms: u64,
+    pub last_ms: u64,
+    /// The SHA-256 of the file before it, or of the base.
+    pub previous: String,
+    /// The seal keys that this file, the change files before it, or their rows need.
+    pub keys: Vec<KeyName>,
+    /// Opens the body. The base may not know its keys.
+    pub seal: SealConfig,
+}
+
+fn invalid(why: &str) -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("invalid change file: {why}"),
+    )
+}
+
+pub fn sha256(bytes: &[u8]) -> String {
+    hex::encode(Sha256::digest(bytes))
+}
+
+/// What the body is bound to.
+fn path(head: &[u8]) -> String {
+    format!("core/backup/{}", sha256(head))
+}
+
+fn put(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.extend((bytes.len() as u64).to_be_bytes());
+    out.extend_from_slice(bytes);
+}
+
+fn number(input: &mut Bytes) -> io::Result<u64> {
+    input.try_get_u64().map_err(|_| invalid("it is truncated"))
+}
+
+fn take(input: &mut Bytes) -> io::Result<Bytes> {
+    let length = usize::try_from(number(input)?).ok();
+    let length = length.filter(|length| *length <= input.len());
+    Ok(input.split_to(length.ok_or_else(|| invalid("it is truncated"))?))
+}
+
+/// Builds a file. Adds the keys that it needs to `header`.
+pub async fn write(
+    header: &mut Header,
+    changes: &[Change],
+    wrapper: &SealWrapper,
+) -> io::Result<Vec<u8>> {
+    let (mut body, mut needs) = (Vec::new(), Needs::default());
+    for change in changes {
+        for value in [change.index, change.time_ms, change.effects.len() as u64] {
+            body.extend(value.to_be_bytes());
+        }
+        for effect in &change.effects {
+            match effect {
+                Effect::Put { key, value } => {
+                    body.push(1);
+                    put(&mut body, key);
+                    put(&mut body, value);
+                    needs.add(value);
+                }
+                Effect::Delete { key } => {
+                    body.push(0);
+                    put(&mut body, key);
+                }
+            }
+        }
+    }
+    let mut versions: BTreeSet<u32> = needs
+        .wrappings()
+        .iter()
+        .map(|wrapping| wrapping.version)
+        .collect();
+    versions.extend(header.seal.active().map(|key| key.version));
+    // During a rotation, the wrapper may use another key than the active one.
+    for _ in 0..2 {
+        for version in &versions {
+            for key in header.seal.keys_of_version(*version) {
+                if !header.keys.contains(&key) {
+                    header.keys.push(key);
+                }
+            }
+        }
+        let mut file = MAGIC.to_vec();
+        file.extend(FORMAT.to_be_bytes());
+        put(&mut file, &serde_json::to_vec(&*header)?);
+        if file.len() > MAX_HEADER {
+            return Err(invalid("the header is too large"));
+        }
+        let bound = path(&file);
+        let sealed = Box::pin(wrapper.wrap(&bound, &body))
+            .await
+            .map_err(io::Error::other)?;
+        let version = wrapped_by(&sealed)
+            .filter(|version| header.seal.keys().iter().any(|key| key.version == *version));
+        let Some(version) = version else { break };
+        if !versions.insert(version) {
+            file.extend(sealed);
+            if file.len() > MAX_FILE {
+                return Err(invalid("it is too large"));
+            }
+            return Ok(file);
+        }
+    }
+    Err(io::Error::other("the seal key is being rotated"))
+}
+
+/// A file whose body is still encrypted.
+pub struct ChangeFile {
+    pub header: Header,
+    bound: String,
+    sealed: Bytes,
+}
+
+impl ChangeFile {
+    /// Needs no key.
+    pub fn parse(file: &Bytes) -> io::Result<Self> {
+        if !file.starts_with(MAGIC) || file.len() > MAX_FILE {
+            return Err(invalid("it has another file type or is too large"));
+        }
+        let mut rest = file.slice(MAGIC.len()..);
+        if rest.try_get_u32().ok() != Some(FORMAT) {
+            return Err(invalid("this version does not support its format"));
+        }
+        let json = take(&mut rest)?;
+        if json.len() > MAX_HEADER {
+            return Err(invalid("the header is too large"));
+        }
+        let header: Header =
+            serde_json::from_slice(&json).map_err(|_| invalid("the header cannot be parsed"))?;
+        if header.after >= header.through || header.first_ms > header.last_ms {
+            return Err(invalid("the header's range is empty"));
+        }
+        let bound = path(&file.slice(..file.len() - rest.len()));
+        Ok(Self {
+            header,
+            bound,
+            sealed: rest,
+        })
+    }
+
+    /// The encrypted body.
+    pub fn sealed(&self) -> &[u8] {
+        &self.sealed
+    }
+
+    /// Decrypts the changes, which authenticates the header. `wrapper` must know the keys of [`Header::seal`].
+    pub async fn open(&self, wrapper: &SealWrapper) -> io::Result<Vec<Change>> {
+        let body = Box::pin(wrapper.unwrap(&self.bound, &self.sealed)).await;
+        let mut body = body.map_err(io::Error::other)?;
+        let (mut changes, mut last) = (Vec::new(), self.header.after);
+        while !body.is_empty() {
+            let (index, time_ms) = (number(&mut body)?, number(&mut body)?);
+            if index <= last || index > self.header.through {
+                return Err(invalid("a change is out of order"));
+            }
+            last = index;
+            let mut effects = Vec::new();
+            for _ in 0..number(&mut body)? {
+                let (kind, key) = (body.try_get_u8().ok(), take(&mut body)?);
+                effects.push(match kind {
+                    Some(0) => Effect::Delete { key },
+                    Some(1) => Effect::Put {
+                        key,
+                        value: take(&mut body)?,
+                    },
+                    Some(_) | None => return Err(invalid("a change has an unknown type")),
+                });
+            }
+            changes.push(Change {
+                index,
+                time_ms,
+                effects,
+            });
+        }
+        Ok(changes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use strongroom_seal::{
+        config::Recovery,
+        hsm::{Hsm, StaticKey},
+    };
+    use zeroize::Zeroizing;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_file_opens_only_whole_and_with_its_own_header() {
+        let key = StaticKey::new("k".to_owned(), Zeroizing::new([1; 32]));
+        let hsm = Hsm::with_static_keys(vec![Arc::new(key)]);
+        let intent = Box::pin(hsm.plan_key()).await.unwrap();
+        let key = Box::pin(hsm.establish_key(&intent)).await.unwrap();
+        let seal = SealConfig::new(
+            Recovery {
+                shares: 1,
+                threshold: 1,
+            },
+            vec![key],
+        );
+        hsm.open(&seal).await.unwrap();
+        let wrapper = SealWrapper::new(hsm);
+        let mut header = Header {
+            cluster: "c".to_owned(),
+            timeline: "t".to_owned(),
+            chain: "chain-1".to_owned(),
+            after: 1,
+            through: 3,
+            term: 1,
+            put_count: 1,
+            first_ms: 4,
+            last_ms: 4,
+            previous: String::new(),
+            keys: Vec::new(),
+            seal,
+        };
+        let effects = vec![
+            Effect::Put {
+                key: "name".into(),
+                value: "value".into(),
+            },
+            Effect::Delete { key: "old".into() },
+        ];
+        let changes = [Change {
+            index: 2,
+            time_ms: 4,
+            effects,
+        }];
+        let mut bytes = write(&mut header, &changes, &wrapper).await.unwrap();
+        assert!(!header.keys.is_empty());
+
+        let whole = Bytes::from(bytes.clone());
+        let file = ChangeFile::parse(&whole).unwrap();
+        assert_eq!(file.header, header);
+        let read = file.open(&wrapper).await.unwrap();
+        assert_eq!((read.len(), read[0].index, read[0].time_ms), (1, 2, 4));
+        assert!(
+            matches!(&read[0].effects[..], [Effect::Put { key, value }, Effect::Delete { .. }] if key == "name" && value == "value")
+        );
+
+        for length in 0..whole.len() {
+            if let Ok(cut) = ChangeFile::parse(&whole.slice(..length)) {
+                assert!(cut.open(&wrapper).await.is_err(), "{length}");
+            }
+        }
+        let at = bytes
+            .windows(7)
+            .position(|text| text == b"chain-1")
+            .unwrap();
+        bytes[at + 6] = b'2';
+        let altered = ChangeFile::parse(&bytes.into()).unwrap();
+        assert!(altered.open(&wrapper).await.is_err());
+    }
+}

@@ -1,0 +1,233 @@
+//! File names, and the selection of a chain's files from a listing. Needs no key and reads no file.
+
+use std::collections::{HashMap, HashSet};
+
+/// Hex digits of a SHA-256 in the name of a change file.
+const LINK: usize = 16;
+/// How far the clocks of two machines may differ before a time counts as wrong.
+const MAX_CLOCK_SKEW_MS: u64 = 5000;
+
+/// Whether a time in a backup is in the future, and so does not tell when its change was made.
+pub fn is_ahead(time_ms: u64, now_ms: u64) -> bool {
+    time_ms > now_ms.saturating_add(MAX_CLOCK_SKEW_MS)
+}
+
+/// The snapshot that a chain starts with. Sorts by age. IDs and digests are in hex.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Base {
+    pub time_ms: u64,
+    pub cluster: String,
+    pub timeline: String,
+    pub index: u64,
+    pub sha256: String,
+}
+
+/// What the name of a change file says.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Link {
+    pub after: u64,
+    pub through: u64,
+    pub last_ms: u64,
+    /// The start of its predecessor's SHA-256.
+    pub previous: String,
+    /// The start of its own, so that no leader replaces another's file.
+    pub own: String,
+}
+
+/// The part of a SHA-256 that a [`Link`] holds.
+pub fn short(sha256: &str) -> String {
+    sha256.chars().take(LINK).collect()
+}
+
+fn hex_of(text: Option<&str>, digits: usize) -> Option<String> {
+    let is_hex = |text: &&str| text.len() == digits && text.bytes().all(|b| b.is_ascii_hexdigit());
+    text.filter(is_hex).map(str::to_owned)
+}
+
+impl Base {
+    /// What the names of all bases of `cluster` start with.
+    pub fn prefix(cluster: &str) -> String {
+        format!("backup-base-{cluster}-")
+    }
+
+    /// The chain's ID.
+    pub fn chain(&self) -> String {
+        format!("{:013}-{}", self.time_ms, short(&self.sha256))
+    }
+
+    pub fn name(&self) -> String {
+        let Self {
+            time_ms,
+            cluster,
+            timeline,
+            index,
+            sha256,
+        } = self;
+        format!(
+            "{}{time_ms:013}-{timeline}-{index:020}-{sha256}.snap",
+            Self::prefix(cluster)
+        )
+    }
+
+    pub fn parse(name: &str) -> Option<Self> {
+        let mut parts = name
+            .strip_prefix("backup-base-")?
+            .strip_suffix(".snap")?
+            .split('-');
+        let base = Self {
+            cluster: hex_of(parts.next(), 32)?,
+            time_ms: parts.next()?.parse().ok()?,
+            timeline: hex_of(parts.next(), 32)?,
+            index: parts.next()?.parse().ok()?,
+            sha256: hex_of(parts.next(), 64)?,
+        };
+        (base.name() == name).then_some(base)
+    }
+
+    /// Parses the name of any change file. The base has only what that name tells: no timeline, no index, and a short digest.
+    pub fn parse_change(name: &str) -> Option<(Self, Link)> {
+        let mut parts = name.strip_prefix("backup-changes-")?.split('-');
+        let base = Self {
+            cluster: hex_of(parts.next(), 32)?,
+            time_ms: parts.next()?.parse().ok()?,
+            timeline: String::new(),
+            index: 0,
+            sha256: hex_of(parts.next(), LINK)?,
+        };
+        let link = base.parse_link(name)?;
+        Some((base, link))
+    }
+
+    /// What the names of the chain's change files start with.
+    pub fn changes_prefix(&self) -> String {
+        format!("backup-changes-{}-{}-", self.cluster, self.chain())
+    }
+
+    /// What the names of the change files of all the cluster's chains start with.
+    pub fn all_changes_prefix(&self) -> String {
+        format!("backup-changes-{}-", self.cluster)
+    }
+
+    /// Whether `name` is a change file of an older chain of the same cluster.
+    pub fn is_newer_than(&self, name: &str) -> bool {
+        let rest = name.strip_prefix(self.all_changes_prefix().as_str());
+        let rest = rest.and_then(|rest| rest.strip_suffix(".changes"));
+        let time_ms = rest.and_then(|rest| rest.split('-').next()?.parse::<u64>().ok());
+        time_ms.is_some_and(|time_ms| time_ms < self.time_ms)
+    }
+
+    pub fn name_of(&self, link: &Link) -> String {
+        let Link {
+            after,
+            through,
+            last_ms,
+            previous,
+            own,
+        } = link;
+        format!(
+            "{}{after:020}-{through:020}-{last_ms:013}-{previous}-{own}.changes",
+            self.changes_prefix()
+        )
+    }
+
+    /// `None`: not a change file of this chain.
+    pub fn parse_link(&self, name: &str) -> Option<Link> {
+        let rest = name.strip_prefix(self.changes_prefix().as_str())?;
+        let mut parts = rest.strip_suffix(".changes")?.split('-');
+        let link = Link {
+            after: parts.next()?.parse().ok()?,
+            through: parts.next()?.parse().ok()?,
+            last_ms: parts.next()?.parse().ok()?,
+            previous: hex_of(parts.next(), LINK)?,
+            own: hex_of(parts.next(), LINK)?,
+        };
+        (link.after < link.through && self.name_of(&link) == name).then_some(link)
+    }
+
+    /// The unbroken sequence of files that reaches furthest, in order. Two leaders may have continued from the same file.
+    pub fn select(&self, mut links: Vec<Link>) -> Vec<Link> {
+        links.sort();
+        let root = (self.index, short(&self.sha256));
+        let mut reached = HashMap::new();
+        for link in links {
+            let before = (link.after, link.previous.clone());
+            if before == root || reached.contains_key(&before) {
+                reached.insert((link.through, link.own.clone()), link);
+            }
+        }
+        let (mut next, mut path) = (reached.keys().max().cloned(), Vec::new());
+        while let Some(link) = next.and_then(|key| reached.remove(&key)) {
+            next = Some((link.after, link.previous.clone()));
+            path.push(link);
+        }
+        path.reverse();
+        path
+    }
+}
+
+/// The files that no other file continues.
+pub fn ends(links: &[Link]) -> Vec<Link> {
+    let continued: HashSet<_> = links
+        .iter()
+        .map(|link| (link.after, &link.previous))
+        .collect();
+    let is_end = |link: &&Link| !continued.contains(&(link.through, &link.own));
+    links.iter().filter(is_end).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn base() -> Base {
+        Base {
+            time_ms: 5,
+            cluster: "1".repeat(32),
+            timeline: "2".repeat(32),
+            index: 10,
+            sha256: "0".repeat(64),
+        }
+    }
+
+    fn link(after: u64, through: u64, previous: &str, own: &str) -> Link {
+        Link {
+            after,
+            through,
+            last_ms: 7,
+            previous: previous.repeat(LINK),
+            own: own.repeat(LINK),
+        }
+    }
+
+    #[test]
+    fn names_are_parsed_exactly() {
+        let (base, link) = (base(), link(10, 12, "0", "a"));
+        assert_eq!(Base::parse(&base.name()), Some(base.clone()));
+        assert_eq!(Base::parse(&base.name().replace(".snap", "-1.snap")), None);
+        let name = base.name_of(&link);
+        let (partial, _) = Base::parse_change(&name).unwrap();
+        assert_eq!(partial.changes_prefix(), base.changes_prefix());
+        assert_eq!(base.parse_link(&name), Some(link));
+        assert_eq!(Base { time_ms: 6, ..base }.parse_link(&name), None);
+    }
+
+    #[test]
+    fn only_the_same_clusters_older_chains_are_older() {
+        let name = base().name_of(&link(10, 12, "0", "a"));
+        let mut other = base();
+        assert!(!other.is_newer_than(&name));
+        other.time_ms += 1;
+        assert!(other.is_newer_than(&name));
+        other.cluster = "3".repeat(32);
+        assert!(!other.is_newer_than(&name));
+    }
+
+    #[test]
+    fn selection_passes_a_deposed_leaders_file_and_stops_at_a_hole() {
+        let want = vec![link(10, 12, "0", "a"), link(12, 20, "a", "b")];
+        let others = vec![link(10, 15, "0", "c"), link(25, 30, "d", "e")];
+        let all = [others.clone(), want.clone()].concat();
+        assert_eq!(ends(&all), [&others[..], &want[1..]].concat());
+        assert_eq!(base().select(all), want);
+    }
+}

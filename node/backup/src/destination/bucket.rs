@@ -1,0 +1,211 @@
+//! Objects in S3, Google Cloud Storage or Azure Blob Storage.
+
+use std::{io, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use object_store::{
+    MultipartUpload, ObjectStore, ObjectStoreExt as _, RetryConfig,
+    aws::AmazonS3Builder,
+    azure::MicrosoftAzureBuilder,
+    gcp::GoogleCloudStorageBuilder,
+    list::{PaginatedListOptions, PaginatedListStore},
+    path::Path,
+};
+use strongroom_core::destination::Destination;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
+use super::{Content, Listed, MAX_LISTED, credentials, too_many, transport::Transport};
+
+/// Of a multipart upload, and the most that is in memory.
+const PART: usize = 8 << 20;
+const MAX_PAGES: usize = 1000;
+
+pub(super) struct Bucket {
+    objects: Arc<dyn ObjectStore>,
+    pages: Arc<dyn PaginatedListStore>,
+}
+
+fn retry() -> RetryConfig {
+    RetryConfig {
+        max_retries: 3,
+        retry_timeout: Duration::from_secs(30),
+        ..RetryConfig::default()
+    }
+}
+
+fn failed(error: object_store::Error) -> io::Error {
+    let kind = if matches!(error, object_store::Error::NotFound { .. }) {
+        io::ErrorKind::NotFound
+    } else {
+        io::ErrorKind::Other
+    };
+    io::Error::new(
+        kind,
+        error.to_string().chars().take(1000).collect::<String>(),
+    )
+}
+
+fn path(key: &str) -> io::Result<Path> {
+    Path::parse(key).map_err(io::Error::other)
+}
+
+impl Bucket {
+    fn of<S: ObjectStore + PaginatedListStore>(built: object_store::Result<S>) -> io::Result<Self> {
+        let store = Arc::new(built.map_err(failed)?);
+        Ok(Self {
+            objects: Arc::<S>::clone(&store),
+            pages: store,
+        })
+    }
+
+    pub(super) fn s3(to: &Destination, transport: Transport) -> io::Result<Self> {
+        let mut endpoint = url::Url::parse(&to.endpoint_url()).map_err(io::Error::other)?;
+        // An IP address has no subdomains, and a wildcard certificate covers no name with a dot.
+        let domain = endpoint
+            .domain()
+            .filter(|_| !to.force_path_style && !to.bucket.contains('.'));
+        let host = domain.map(|domain| format!("{}.{domain}", to.bucket));
+        if let Some(host) = &host {
+            endpoint.set_host(Some(host)).map_err(io::Error::other)?;
+        }
+        let mut builder = AmazonS3Builder::new()
+            .with_bucket_name(&to.bucket)
+            .with_endpoint(endpoint.as_str().trim_end_matches('/'))
+            .with_virtual_hosted_style_request(host.is_some())
+            .with_disable_bulk_delete(true)
+            .with_credentials(Arc::new(credentials::Aws(to.clone())))
+            .with_retry(retry())
+            .with_http_connector(transport);
+        for (key, value) in [
+            ("aws_region", &to.region),
+            ("aws_server_side_encryption", &to.encryption),
+            ("aws_sse_kms_key_id", &to.kms_key),
+        ] {
+            if !value.is_empty() {
+                builder = builder.with_config(key.parse().map_err(failed)?, value);
+            }
+        }
+        Self::of(builder.build())
+    }
+
+    pub(super) fn gcs(to: &Destination, transport: Transport) -> io::Result<Self> {
+        let builder = GoogleCloudStorageBuilder::new()
+            .with_bucket_name(&to.bucket)
+            .with_base_url(&to.endpoint_url())
+            .with_credentials(Arc::new(credentials::Google(to.clone())))
+            .with_retry(retry())
+            .with_http_connector(transport);
+        Self::of(builder.build())
+    }
+
+    pub(super) fn azure(to: &Destination, transport: Transport) -> io::Result<Self> {
+        let builder = MicrosoftAzureBuilder::new()
+            .with_account(&to.account)
+            .with_container_name(&to.bucket)
+            .with_endpoint(to.endpoint_url())
+            .with_retry(retry())
+            .with_http_connector(transport);
+        let builder = match to.secret.reveal() {
+            "" => builder.with_credentials(Arc::new(credentials::Azure(to.clone()))),
+            key => builder.with_access_key(key),
+        };
+        Self::of(builder.build())
+    }
+
+    pub(super) async fn write(
+        &self,
+        key: &str,
+        content: &mut (impl AsyncRead + Unpin),
+    ) -> io::Result<()> {
+        let path = path(key)?;
+        let mut part = next_part(content).await?;
+        if part.len() < PART {
+            self.objects.put(&path, part.into()).await.map_err(failed)?;
+            return Ok(());
+        }
+        let started = self.objects.put_multipart(&path).await.map_err(failed)?;
+        let mut unfinished = Unfinished(None);
+        let upload = unfinished.0.insert(started);
+        while !part.is_empty() {
+            upload.put_part(part.into()).await.map_err(failed)?;
+            part = next_part(content).await?;
+        }
+        upload.complete().await.map_err(failed)?;
+        unfinished.0 = None;
+        Ok(())
+    }
+
+    pub(super) async fn read(&self, key: &str) -> io::Result<Content> {
+        let object = self.objects.get(&path(key)?).await.map_err(failed)?;
+        Ok(object.into_stream().map_err(failed).boxed())
+    }
+
+    /// The objects directly in `folder`, which is empty or ends with a slash.
+    pub(super) async fn list(&self, folder: &str, prefix: &str) -> io::Result<Vec<Listed>> {
+        let start = format!("{folder}{prefix}");
+        let (mut found, mut page_token) = (Vec::new(), None);
+        for _ in 0..MAX_PAGES {
+            let options = PaginatedListOptions {
+                page_token,
+                ..PaginatedListOptions::default()
+            };
+            let page = self
+                .pages
+                .list_paginated(Some(&start), options)
+                .await
+                .map_err(failed)?;
+            for object in page.result.objects {
+                let key = object.location.to_string();
+                let name = key.strip_prefix(folder);
+                if let Some(name) =
+                    name.filter(|name| name.starts_with(prefix) && !name.contains('/'))
+                {
+                    let version = format!("{} {}", object.size, object.last_modified);
+                    found.push(Listed {
+                        name: name.to_owned(),
+                        size: object.size,
+                        version,
+                        modified_ms: u64::try_from(object.last_modified.timestamp_millis())
+                            .unwrap_or(0),
+                        is_regular: true,
+                    });
+                }
+            }
+            if found.len() > MAX_LISTED {
+                break;
+            }
+            page_token = page.page_token.filter(|token| !token.is_empty());
+            if page_token.is_none() {
+                return Ok(found);
+            }
+        }
+        Err(too_many())
+    }
+
+    pub(super) async fn delete(&self, key: &str) -> io::Result<()> {
+        self.objects.delete(&path(key)?).await.map_err(failed)
+    }
+}
+
+async fn next_part(content: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    let mut part = Vec::new();
+    content.take(PART as u64).read_to_end(&mut part).await?;
+    Ok(part)
+}
+
+/// Aborts an upload that failed or was canceled.
+struct Unfinished(Option<Box<dyn MultipartUpload>>);
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        if let (Some(mut upload), Ok(runtime)) =
+            (self.0.take(), tokio::runtime::Handle::try_current())
+        {
+            runtime.spawn(async move {
+                if let Err(error) = upload.abort().await {
+                    tracing::warn!(error = %failed(error), "an incomplete upload could not be aborted");
+                }
+            });
+        }
+    }
+}

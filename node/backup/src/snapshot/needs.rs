@@ -1,0 +1,78 @@
+//! The seal keys that a snapshot needs: those that its rows are wrapped by, not all that its seal configuration lists.
+//!
+//! Invariant: nothing is decrypted, and memory does not grow with the snapshot.
+
+use strongroom_core::restore::SnapshotKey;
+use strongroom_seal::{
+    barrier::core_key,
+    config::SealConfig,
+    needs::{NeededKey, Needs},
+};
+
+use super::SEAL_CONFIG;
+
+/// Takes the rows of a snapshot, one at a time.
+pub struct Collector {
+    config_key: Vec<u8>,
+    config: Option<Vec<u8>>,
+    needs: Needs,
+}
+
+/// What the rows of one snapshot need.
+pub struct SnapshotNeeds {
+    /// The snapshot's own seal configuration.
+    pub config: SealConfig,
+    pub needs: Needs,
+}
+
+impl Collector {
+    pub fn new() -> Self {
+        Self {
+            config_key: core_key(SEAL_CONFIG),
+            config: None,
+            needs: Needs::default(),
+        }
+    }
+
+    pub fn add(&mut self, key: &[u8], value: &[u8]) {
+        if key == self.config_key {
+            self.config = Some(value.to_vec());
+        }
+        self.needs.add(value);
+    }
+
+    /// Fails if the rows had no seal configuration that this version can read.
+    pub fn finish(self) -> Result<SnapshotNeeds, String> {
+        let json = self
+            .config
+            .ok_or_else(|| format!("the snapshot contains no {SEAL_CONFIG}"))?;
+        let config = SealConfig::from_json(&json)
+            .map_err(|error| format!("the snapshot's seal configuration: {error}"))?;
+        Ok(SnapshotNeeds {
+            config,
+            needs: self.needs,
+        })
+    }
+}
+
+impl SnapshotNeeds {
+    /// The keys that open at least one row.
+    pub fn keys(&self) -> Vec<NeededKey> {
+        self.needs.keys(&self.config)
+    }
+
+    /// The same for operators.
+    pub fn report(&self) -> Vec<SnapshotKey> {
+        let describe = |needed: NeededKey| SnapshotKey {
+            seal: needed.key.seal_name().to_owned(),
+            seal_type: needed.seal_type(),
+            label: needed.label().to_owned(),
+            id: needed.key.cka_id,
+            hmac_label: needed.key.hmac_label,
+            version: needed.key.version,
+            values: needed.values,
+            exclusive_values: needed.exclusive_values,
+        };
+        self.keys().into_iter().map(describe).collect()
+    }
+}

@@ -1,0 +1,18 @@
+//! Internal: what all crates of the node share.
+#![cfg_attr(
+    test,
+    allow(
+        clippy::unwrap_used,
+        clippy::expect_used,
+        clippy::indexing_slicing,
+        clippy::panic
+    )
+)]
+
+pub mod clock;
+pub mod environment;
+pub mod errors;
+pub mod process;
+
+/// Version reported to clients and peers.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,0 +1,61 @@
+//! `operator convert`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use strongroom_cli::{Context, Failure, options::Run};
+use strongroom_config::{self as config, LogLevel};
+
+use super::serve::{Files, refused, start_log};
+use crate::format0::{self, Request};
+
+/// `operator convert`.
+#[derive(Args)]
+pub(crate) struct Convert {
+    #[command(flatten)]
+    files: Files,
+    /// Snapshot file, or data directory of a stopped node. For a cluster, repeat the flag for each node.
+    #[arg(long, value_name = "PATH", required = true)]
+    from: Vec<PathBuf>,
+    /// The snapshot file or data directory to create. It must not exist.
+    #[arg(long, value_name = "PATH")]
+    to: PathBuf,
+    /// Convert without the directories of a majority of the voters. Acknowledged writes may be missing from the result.
+    #[arg(long)]
+    allow_data_loss: bool,
+}
+
+impl Run for Convert {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let loaded = config::load(self.files.paths()?, cx.environment);
+        let mut config = loaded.map_err(|error| refused(&error))?.config;
+        // Also for the HSM's helper process.
+        config.log_level = LogLevel::Warn;
+        start_log(config.log_level, config.log_format);
+        let request = Request {
+            from: &self.from,
+            to: &self.to,
+            allow_data_loss: self.allow_data_loss,
+        };
+        let report = format0::convert(config, &request)
+            .map_err(|error| Failure::Local(format!("Error converting: {error}")))?;
+        cx.print(&format!(
+            "Success! Converted {} to {} (key/value mounts: {}, secrets: {}).\n",
+            report.source.display(),
+            self.to.display(),
+            report.mounts,
+            report.secrets
+        ))?;
+        cx.print(&match report.members {
+            None => "Restore it with \"strongroom operator raft snapshot restore\".\n".to_owned(),
+            Some(members) if members.len() == 1 => {
+                "Use it as this node's data directory, and start the node.\n".to_owned()
+            }
+            Some(members) => format!(
+                "Use it as this node's data directory, and start the node. It is the only member now. Do not convert again: start the \
+                 other nodes with empty data directories, and let them join. The members were: {}.\n",
+                members.join(", ")
+            ),
+        })
+    }
+}

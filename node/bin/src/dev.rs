@@ -1,0 +1,331 @@
+//! `server -dev`: the flags of a development server, the configuration they make, and what it says when it is ready.
+
+use std::{
+    fs,
+    io::Write as _,
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use clap::Args;
+use http::HeaderValue;
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, date_time_ymd,
+};
+use serde_json::json;
+use strongroom_base::environment::Environment;
+use strongroom_cli::Failure;
+use strongroom_config::Config;
+use strongroom_core::ports::InitResult;
+use strongroom_seal::secret::random_array;
+use zeroize::Zeroizing;
+
+use crate::version::VERSION_LINE;
+
+const ADDRESS: &str = "127.0.0.1:8200";
+/// Vault's names of the files that `-dev-tls` makes.
+const CA_FILE: &str = "vault-ca.pem";
+const CERT_FILE: &str = "vault-cert.pem";
+const KEY_FILE: &str = "vault-key.pem";
+
+/// Flags of development servers.
+#[derive(Args)]
+pub(crate) struct Flags {
+    /// Run in dev mode: initialized and unsealed, with temporary storage and a software seal. Never use it for real secrets.
+    #[arg(long)]
+    dev: bool,
+    /// Root token in dev mode. Environment: VAULT_DEV_ROOT_TOKEN_ID.
+    #[arg(long, value_name = "TOKEN")]
+    dev_root_token_id: Option<String>,
+    /// Listen address in dev mode [default: 127.0.0.1:8200]. Environment: VAULT_DEV_LISTEN_ADDRESS.
+    #[arg(long, value_name = "ADDRESS")]
+    dev_listen_address: Option<String>,
+    /// Do not store the root token for the CLI.
+    #[arg(long)]
+    dev_no_store_token: bool,
+    /// Run in dev mode with TLS, using a generated CA and certificate.
+    #[arg(long)]
+    dev_tls: bool,
+    /// Directory for the files that -dev-tls generates [default: a temporary directory that is removed on exit].
+    #[arg(long, value_name = "PATH")]
+    dev_tls_cert_dir: Option<PathBuf>,
+    /// Mount KV version 1 at secret/ instead of version 2.
+    #[arg(long)]
+    dev_kv_v1: bool,
+    /// Not supported: Strongroom has no external plugins.
+    #[arg(long, value_name = "PATH", hide = true)]
+    dev_plugin_dir: Option<PathBuf>,
+    /// Not supported: use deploy/try-it to start three nodes.
+    #[arg(long, hide = true)]
+    dev_three_node: bool,
+}
+
+/// A development server as it was asked for.
+pub(crate) struct Dev {
+    address: String,
+    pub(crate) root_token: Option<Zeroizing<String>>,
+    pub(crate) keeps_token: bool,
+    pub(crate) kv_version: &'static str,
+    /// Where `-dev-tls` puts its files; `None` inside: wherever they go with the server.
+    tls: Option<Option<PathBuf>>,
+}
+
+impl Flags {
+    /// `None`: no development server was asked for.
+    pub(crate) fn wanted(self, environment: &Environment) -> Result<Option<Dev>, Failure> {
+        let refused = |why: &str| Err(Failure::Local(why.to_owned()));
+        if self.dev_plugin_dir.is_some() {
+            return refused("-dev-plugin-dir: external plugins are not supported");
+        }
+        if self.dev_three_node {
+            return refused(
+                "-dev-three-node is not supported; use deploy/try-it to start a test cluster",
+            );
+        }
+        if !self.dev && !self.dev_tls {
+            return Ok(None);
+        }
+        let setting = |given: Option<String>, variable: &str| {
+            given
+                .or_else(|| environment.find(variable).map(|(_, value)| value))
+                .filter(|text| !text.is_empty())
+        };
+        let root_token = setting(self.dev_root_token_id, "DEV_ROOT_TOKEN_ID").map(Zeroizing::new);
+        if let Some(token) = &root_token
+            && (token.trim() != token.as_str() || HeaderValue::from_str(token).is_err())
+        {
+            return refused(
+                "-dev-root-token-id: the token must not contain control characters, or leading or trailing spaces",
+            );
+        }
+        Ok(Some(Dev {
+            address: setting(self.dev_listen_address, "DEV_LISTEN_ADDRESS")
+                .unwrap_or_else(|| ADDRESS.to_owned()),
+            root_token,
+            keeps_token: !self.dev_no_store_token,
+            kv_version: if self.dev_kv_v1 { "1" } else { "2" },
+            tls: self.dev_tls.then_some(self.dev_tls_cert_dir),
+        }))
+    }
+}
+
+impl Dev {
+    /// The configuration, as JSON. Certificates go to `scratch` if no other place was named.
+    pub(crate) fn settings(&self, scratch: &Path) -> Result<Zeroizing<String>, Failure> {
+        let key = random_array::<32>().map_err(|error| Failure::Local(error.to_string()))?;
+        let certificates = match &self.tls {
+            None => None,
+            Some(directory) => {
+                let directory = directory.as_deref().unwrap_or(scratch);
+                let host = self.address.rsplit_once(':').map(|(host, _)| host);
+                make_certificates(directory, host.unwrap_or_default()).map_err(|why| {
+                    Failure::Local(format!(
+                        "generating certificates in {}: {why}",
+                        directory.display()
+                    ))
+                })?;
+                Some(directory)
+            }
+        };
+        let file = |name| certificates.map(|directory| directory.join(name));
+        let settings = json!({
+            "listener": {"tcp": {
+                "address": self.address,
+                // Nobody joins it: any free port does.
+                "cluster_address": "127.0.0.1:0",
+                "tls_disable": certificates.is_none(),
+                "tls_cert_file": file(CERT_FILE),
+                "tls_key_file": file(KEY_FILE),
+                "telemetry": {"unauthenticated_metrics_access": true},
+            }},
+            "storage": {"inmem": {"node_id": "dev"}},
+            "seal": {"static": {"current_key_id": "dev", "current_key": hex::encode(*key)}},
+            "telemetry": {"prometheus_retention_time": "24h", "disable_hostname": true},
+            "disable_mlock": true,
+            "ui": true,
+        });
+        Ok(Zeroizing::new(settings.to_string()))
+    }
+
+    /// What it says as soon as it can be used; the form is Vault's, for programs that wait for it.
+    pub(crate) fn greeting(&self, config: &Config, made: &InitResult) -> Zeroizing<String> {
+        let mut exports = format!("    $ export VAULT_ADDR='{}'\n", config.api_addr);
+        let tls = config.listeners.first().and_then(|one| one.tls.as_ref());
+        if let Some(tls) = tls {
+            let ca = tls.cert_file.with_file_name(CA_FILE);
+            exports.push_str(&format!("    $ export VAULT_CACERT='{}'\n", ca.display()));
+        }
+        let recovery_key = made.recovery_keys.first();
+        let recovery_key = recovery_key.map(|key| Zeroizing::new(BASE64.encode(&**key)));
+        let kept = if self.keeps_token {
+            "The root token\nis already stored for the CLI."
+        } else {
+            "Log in with\nthe root token below."
+        };
+        // Testcontainers setups wait for the last line.
+        Zeroizing::new(format!(
+            "==> Strongroom server configuration:\n\n\
+             {:>24}: {}\n\
+             {:>24}: {} (tls: {})\n\
+             {:>24}: {}\n\
+             {:>24}: static (keys in software, no HSM)\n\
+             {:>24}: inmem ({})\n\
+             {:>24}: {VERSION_LINE}\n\n\
+             ==> Strongroom server started! Log data will stream in below:\n\n\
+             WARNING! dev mode is enabled! This mode is for evaluation and testing only:\n\
+             no HSM protects the keys, and all data is lost on exit. {kept}\n\n\
+             Set these variables for the CLI:\n\n\
+             {exports}\n\
+             The recovery key generates further root tokens.\n\n\
+             Recovery Key: {}\n\
+             Root Token: {}\n\n\
+             Development mode should NOT be used in production installations!\n\n",
+            "Api Address",
+            config.api_addr,
+            "Listener 1",
+            self.address,
+            if tls.is_some() { "enabled" } else { "disabled" },
+            "Log Level",
+            config.log_level.as_str(),
+            "Seal",
+            "Storage",
+            config.storage.path.display(),
+            "Version",
+            recovery_key.as_ref().map_or("", |key| key.as_str()),
+            made.root_token.as_str(),
+        ))
+    }
+}
+
+/// A CA that nobody keeps the key of, and a certificate of it for this machine.
+fn make_certificates(directory: &Path, host: &str) -> Result<(), String> {
+    let text = |error: rcgen::Error| error.to_string();
+    let ca_key = KeyPair::generate().map_err(text)?;
+    let mut ca = parameters(Vec::new(), "Strongroom development CA")?;
+    ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    let ca_certificate = ca.self_signed(&ca_key).map_err(text)?;
+
+    let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
+    let own = strongroom_server::process::hostname();
+    for name in [host.trim_matches(['[', ']']), own.as_str()] {
+        if !name.is_empty() && !names.iter().any(|known| known == name) {
+            names.push(name.to_owned());
+        }
+    }
+    let key = KeyPair::generate().map_err(text)?;
+    let mut server = parameters(names, "localhost")?;
+    server.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    let issuer = Issuer::from_params(&ca, &ca_key);
+    let certificate = server.signed_by(&key, &issuer).map_err(text)?;
+
+    fs::create_dir_all(directory).map_err(|error| error.to_string())?;
+    let private = Zeroizing::new(key.serialize_pem());
+    for (name, content, mode) in [
+        (CA_FILE, ca_certificate.pem().as_str(), 0o644),
+        (CERT_FILE, certificate.pem().as_str(), 0o644),
+        (KEY_FILE, private.as_str(), 0o600),
+    ] {
+        write(&directory.join(name), content, mode).map_err(|error| format!("{name}: {error}"))?;
+    }
+    Ok(())
+}
+
+/// Valid for a year, which some clients insist on, and since yesterday, for those whose clock is late.
+fn parameters(names: Vec<String>, common_name: &str) -> Result<CertificateParams, String> {
+    let mut params = CertificateParams::new(names).map_err(|error| error.to_string())?;
+    let now = i64::try_from(strongroom_base::clock::now_ms()).unwrap_or(i64::MAX);
+    let today = jiff::Timestamp::from_millisecond(now)
+        .map_err(|error| error.to_string())?
+        .to_zoned_datetime(jiff::tz::TimeZone::UTC)
+        .date();
+    let day = |date: jiff::civil::Date| {
+        let (month, day) = (date.month().unsigned_abs(), date.day().unsigned_abs());
+        date_time_ymd(date.year().into(), month, day)
+    };
+    params.not_before = day(today.yesterday().unwrap_or(today));
+    params.not_after = day(today.saturating_add(jiff::Span::new().days(365)));
+    params
+        .distinguished_name
+        .push(DnType::CommonName, common_name);
+    Ok(params)
+}
+
+/// Anew, so that nobody's rights to an old file hold.
+fn write(path: &Path, content: &str, mode: u32) -> std::io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+        Ok(()) | Err(_) => {}
+    }
+    let mut options = fs::OpenOptions::new();
+    let mut file = options.write(true).create_new(true).mode(mode).open(path)?;
+    file.write_all(content.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use strongroom_config::load_development;
+
+    use super::*;
+
+    #[derive(Parser)]
+    #[command(no_binary_name = true)]
+    struct Line {
+        #[command(flatten)]
+        flags: Flags,
+    }
+
+    fn wanted(line: &[&str], environment: &[(&str, &str)]) -> Result<Option<Dev>, Failure> {
+        let flags = Line::parse_from(line).flags;
+        flags.wanted(&Environment::fixed(environment))
+    }
+
+    #[test]
+    fn what_cannot_be_had_is_said() {
+        for (line, why) in [
+            (&["--dev", "--dev-plugin-dir=/x"][..], "external plugins"),
+            (&["--dev-three-node"], "deploy/try-it"),
+            (&["--dev", "--dev-root-token-id=a "], "trailing spaces"),
+            (&["--dev", "--dev-root-token-id=a\nb"], "control characters"),
+        ] {
+            match wanted(line, &[]) {
+                Err(Failure::Local(text)) => assert!(text.contains(why), "{text}"),
+                Ok(_) | Err(_) => panic!("{line:?}"),
+            }
+        }
+        assert!(wanted(&[], &[]).unwrap().is_none());
+    }
+
+    #[test]
+    fn flags_make_a_configuration_that_a_node_takes() {
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+        let scratch = tempfile::tempdir().unwrap();
+        let environment = [
+            ("VAULT_DEV_ROOT_TOKEN_ID", "from-env"),
+            ("BAO_DEV_LISTEN_ADDRESS", "127.0.0.1:8300"),
+        ];
+        for (line, token, url) in [
+            (&["--dev"][..], "from-env", "http://127.0.0.1:8300"),
+            (
+                &[
+                    "--dev-tls",
+                    "--dev-root-token-id=x",
+                    "--dev-listen-address=[::1]:1",
+                ],
+                "x",
+                "https://[::1]:1",
+            ),
+        ] {
+            let dev = wanted(line, &environment).unwrap().unwrap();
+            assert_eq!(dev.root_token.as_ref().unwrap().as_str(), token);
+            let settings = dev.settings(scratch.path()).unwrap();
+            let none = Environment::fixed(&[]);
+            let config = load_development(&settings, &[], &none).unwrap().config;
+            assert_eq!(config.api_addr, url);
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Opens the keys of a source, has its rows converted, and writes the result as a snapshot file.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{File, OpenOptions},
+    io,
+    os::unix::fs::OpenOptionsExt as _,
+    path::Path,
+    sync::Arc,
+};
+
+use strongroom_backup::snapshot::{
+    SEAL_CONFIG,
+    archive::{self, PutRow, SUMS_PATH},
+    rows::Length,
+};
+use strongroom_base::{VERSION, errors::chain};
+use strongroom_core::format0::{Converted, Converter};
+use strongroom_seal::{
+    barrier::{Barrier, core_key},
+    config::SealConfig,
+    hsm::{Hsm, HsmError},
+    keyring::Keyring,
+    wrap::SealWrapper,
+};
+use strongroom_server::{
+    cluster::format0::is_format0,
+    keys::{
+        bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SealBundle},
+        wire::{BarrierPort, SealWrapPort},
+    },
+};
+use tokio::runtime::Runtime;
+
+use super::{Error, source::Source};
+
+/// The rows with plain names. Their bytes are the same in both formats.
+const CORE: [&str; 4] = [SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING];
+
+/// A verified source, and what changes in it.
+pub(super) struct Records<'a> {
+    source: &'a Source,
+    pub(super) converted: Converted,
+}
+
+impl<'a> Records<'a> {
+    /// Decrypts every row. Leaves `hsm` open with the keys of `source`. Blocks.
+    pub(super) fn convert(source: &'a Source, hsm: &Hsm, runtime: &Runtime) -> Result<Self, Error> {
+        let keyring = open_keys(source, hsm, runtime)?;
+        let barrier = BarrierPort::new(Barrier::new(keyring), Arc::default());
+        if let Source::Snapshot { path, file, whole } = source {
+            let path = path.display();
+            if !is_format0(file, &whole.meta, &barrier).map_err(Error::of)? {
+                let why = format!("`{path}` is not a snapshot of format 0; restore it as it is");
+                return Err(Error(why));
+            }
+            // The result is sealed anew, which must not make a modified snapshot valid.
+            match runtime.block_on(hsm.unwrap_core(SUMS_PATH, &whole.sealed)) {
+                Ok(sums) if *sums.as_ref() == *whole.sums => {}
+                Ok(_) | Err(HsmError::Rejected) => {
+                    let why = format!("`{path}` does not match the checksums that the HSM sealed");
+                    return Err(Error(why));
+                }
+                Err(error) => return Err(Error::of(error)),
+            }
+        }
+        let wrap = SealWrapPort::new(Arc::new(SealWrapper::new(hsm.clone())));
+        let (mut converter, core) = (Converter::new(&barrier, &wrap), CORE.map(core_key));
+        let verified = source.for_each_row(&mut |key, _, value| {
+            if core.iter().any(|core| core == key) {
+                return Ok(());
+            }
+            let added = runtime.block_on(converter.add(key, value));
+            added.map_err(io::Error::other)
+        });
+        verified.map_err(Error::at(source.path()))?;
+        let converted = runtime.block_on(converter.finish()).map_err(Error::of)?;
+        Ok(Self { source, converted })
+    }
+
+    /// Creates the snapshot file `path`, durably. Blocks.
+    pub(super) fn write_snapshot(
+        &self,
+        path: &Path,
+        hsm: &Hsm,
+        runtime: &Runtime,
+    ) -> io::Result<File> {
+        let (mut length, mut rows) = (Length::empty(), 0);
+        self.for_each_row(&mut |key, _, value| {
+            length.add(key, value);
+            rows += 1;
+            Ok(())
+        })?;
+        let mut meta = self.source.meta().stamp();
+        meta.size = length.0;
+        let own = &mut meta.strongroom;
+        own.rows = rows;
+        let written = self.converted.changes.puts.len();
+        own.puts = own.puts.saturating_add(written as u64);
+        VERSION.clone_into(&mut own.software);
+        let seal = |sums: &[u8]| {
+            let sealed = runtime.block_on(hsm.wrap_core(SUMS_PATH, sums));
+            sealed.map_err(io::Error::other)
+        };
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create_new(true).mode(0o600);
+        let each = |put: &mut PutRow<'_>| self.for_each_row(put);
+        let file = archive::write(options.open(path)?, &meta, each, seal)?;
+        file.sync_all()?;
+        Ok(file)
+    }
+
+    /// Visits the rows of the source with the changes merged in, in key order. A restore assigns new log indexes.
+    fn for_each_row(&self, visit: &mut PutRow<'_>) -> io::Result<()> {
+        let changes = &self.converted.changes;
+        let puts = changes.puts.iter().map(|(key, value)| (&key[..], value));
+        let puts: BTreeMap<&[u8], _> = puts.collect();
+        let deletes: BTreeSet<&[u8]> = changes.deletes.iter().map(Vec::as_slice).collect();
+        let mut pending = puts.iter().peekable();
+        self.source.for_each_row(&mut |key, index, value| {
+            while let Some((new, value)) = pending.next_if(|(new, _)| **new < key) {
+                visit(new, 0, value)?;
+            }
+            if puts.contains_key(key) || deletes.contains(key) {
+                return Ok(());
+            }
+            visit(key, index, value)
+        })?;
+        pending.try_for_each(|(new, value)| visit(new, 0, value))
+    }
+}
+
+/// Has the HSM open root key, keyring and recovery key of `source`.
+fn open_keys(source: &Source, hsm: &Hsm, runtime: &Runtime) -> Result<Keyring, Error> {
+    let (keys, mut rows) = (CORE.map(core_key), BTreeMap::new());
+    let read = source.for_each_row(&mut |key, _, value| {
+        if let Some((name, _)) = CORE.iter().zip(&keys).find(|(_, core)| *core == key) {
+            rows.insert(*name, value.to_vec());
+        }
+        Ok(())
+    });
+    read.map_err(Error::at(source.path()))?;
+    let row = |name: &str| {
+        rows.get(name).ok_or_else(|| {
+            let path = source.path().display();
+            Error(format!(
+                "`{path}` holds no {name}: it was never initialized, or is damaged"
+            ))
+        })
+    };
+    let config = SealConfig::from_json(row(SEAL_CONFIG)?).map_err(Error::of)?;
+    let bundle = SealBundle::new((0, 0), 0, config, row(ROOT_KEY)?, row(KEYRING)?);
+    let failed = |name: &str, why: String| Error(format!("decrypting the {name} failed: {why}"));
+    let keyring = runtime.block_on(bundle.open(hsm));
+    let keyring = keyring.map_err(|error| failed("keyring", chain(&error)))?;
+    let recovery_key = runtime.block_on(hsm.unwrap_core(RECOVERY_KEY, row(RECOVERY_KEY)?));
+    recovery_key.map_err(|error| failed("recovery key", chain(&error)))?;
+    Ok(keyring)
+}

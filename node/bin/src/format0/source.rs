@@ -1,0 +1,85 @@
+//! The rows to convert: those of stopped nodes' data directories, or of a snapshot file.
+
+use std::{
+    fs::File,
+    io::{self, Seek as _},
+    path::{Path, PathBuf},
+};
+
+use strongroom_backup::snapshot::archive::{self, ArchiveError, Meta, Own, PutRow, Whole};
+use strongroom_raft::format0::Cluster;
+
+use super::Error;
+
+/// An open source whose checksums are verified.
+pub(super) enum Source {
+    Directories(Box<Cluster>),
+    Snapshot {
+        path: PathBuf,
+        file: File,
+        whole: Box<Whole>,
+    },
+}
+
+impl Source {
+    pub(super) fn open(paths: &[PathBuf], allow_data_loss: bool) -> Result<Self, Error> {
+        if let [path] = paths
+            && path.is_file()
+        {
+            let file = File::open(path).map_err(Error::at(path))?;
+            let whole = archive::read(&file, |_, _| Ok(())).map_err(Error::of)?;
+            return Ok(Self::Snapshot {
+                path: path.clone(),
+                file,
+                whole: Box::new(whole),
+            });
+        }
+        let cluster = Cluster::open(paths).map_err(Error::of)?;
+        match cluster.missing_voters() {
+            Some(missing) if !allow_data_loss => Err(Error(format!(
+                "acknowledged writes may be missing, because these are not the directories of a majority of the voters (not given: {}). \
+                 Stop all nodes, copy their data directories to this machine, and convert once, with a -from for each. If they are \
+                 lost, use -allow-data-loss",
+                missing.join(", ")
+            ))),
+            Some(_) | None => Ok(Self::Directories(Box::new(cluster))),
+        }
+    }
+
+    /// Where the rows come from.
+    pub(super) fn path(&self) -> &Path {
+        match self {
+            Self::Directories(cluster) => cluster.source().0,
+            Self::Snapshot { path, .. } => path,
+        }
+    }
+
+    /// Metadata for a snapshot of these rows. For directories, only what a restore needs.
+    pub(super) fn meta(&self) -> Meta {
+        match self {
+            Self::Directories(cluster) => Meta {
+                strongroom: Own {
+                    puts: cluster.puts(),
+                    ..Own::default()
+                },
+                ..Meta::default()
+            },
+            Self::Snapshot { whole, .. } => whole.meta.clone(),
+        }
+    }
+
+    /// Visits every row in key order. Blocks.
+    pub(super) fn for_each_row(&self, visit: &mut PutRow<'_>) -> io::Result<()> {
+        let (mut file, first) = match self {
+            Self::Directories(cluster) => return cluster.for_each_row(visit),
+            Self::Snapshot { file, whole, .. } => (file, whole),
+        };
+        file.rewind()?;
+        match archive::read(file, |_, row| visit(&row.key, row.mod_index, &row.value)) {
+            Ok(whole) if whole.sums == first.sums => Ok(()),
+            Ok(_) => Err(io::Error::other("the file changed while it was read")),
+            Err(ArchiveError::Caller(error)) => Err(error),
+            Err(error) => Err(io::Error::other(error)),
+        }
+    }
+}

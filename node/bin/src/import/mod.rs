@@ -1,0 +1,128 @@
+//! `operator import`: loads a Raft snapshot of Vault or OpenBao into an empty cluster.
+//!
+//! Invariants
+//! - The cluster is checked before anybody is asked for a share.
+//! - Plaintext leaves the process only over TLS or to this machine.
+
+mod cluster;
+mod dry_run;
+mod report;
+mod unlock;
+mod upload;
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use rustix::process::{Resource, getrlimit};
+use strongroom_base::{clock, errors::chain};
+use strongroom_cli::{Context, Failure, options::Run, progress::Progress};
+use strongroom_import::Options;
+use strongroom_server::process::harden::harden;
+
+use self::{cluster::Cluster, report::Outcome};
+
+/// The exit code if something is not imported or is disabled.
+const INCOMPLETE: u8 = 3;
+const NOT_ACTIVATED: &str = "the import was not activated, because something is not imported or is disabled; review the report first";
+
+/// `operator import`.
+#[derive(Args)]
+pub(crate) struct Import {
+    /// Convert the snapshot and print the report, without a cluster.
+    #[arg(long, requires = "snapshot", conflicts_with = "activate")]
+    dry_run: bool,
+    /// Enable seal wrap on all imported mounts.
+    #[arg(long, requires = "snapshot")]
+    seal_wrap: bool,
+    /// Start lease revocation and credential rotation, and permanently disable importing. Stop the source first. With a snapshot, it is
+    /// skipped if something is not imported or is disabled.
+    #[arg(long)]
+    activate: bool,
+    /// A configuration file with the source's seal stanza, for a source that has no unseal keys.
+    #[arg(long, value_name = "FILE", requires = "snapshot")]
+    from_seal: Option<PathBuf>,
+    /// Print the state of the import.
+    #[arg(long, conflicts_with_all = ["snapshot", "activate", "discard"])]
+    status: bool,
+    /// Delete an import that is not activated, and everything written since. Nothing is revoked.
+    #[arg(long, conflicts_with_all = ["snapshot", "activate"])]
+    discard: bool,
+    /// The snapshot file.
+    #[arg(value_name = "SNAPSHOT")]
+    snapshot: Option<PathBuf>,
+}
+
+impl Run for Import {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        if let Some(snapshot) = &self.snapshot {
+            return self.import(cx, snapshot);
+        }
+        let status = if self.status {
+            Cluster::new(cx)?.status()?
+        } else if self.activate {
+            Cluster::new(cx)?.activate("")?
+        } else if self.discard {
+            Cluster::new(cx)?.discard()?
+        } else {
+            let why = "A snapshot file, -status, -activate or -discard is required.";
+            return Err(Failure::Local(why.to_owned()));
+        };
+        report::print_status(cx, &status)
+    }
+}
+
+impl Import {
+    fn import(&self, cx: &mut Context<'_>, snapshot: &Path) -> Result<(), Failure> {
+        let mut cluster = None;
+        if !self.dry_run {
+            cluster.insert(Cluster::new(cx)?).check()?;
+        }
+        protect_memory()?;
+        let mut progress = Progress::new(&mut *cx.err);
+        let opened = unlock::open(snapshot, self.from_seal.as_deref(), &mut |read, size| {
+            progress.show("Reading the snapshot", read, size);
+        })?;
+        let options = Options {
+            seal_wrap: self.seal_wrap,
+            now_ms: clock::now_ms(),
+        };
+        let mut outcome = Outcome::of(&opened.source, opened.sha256);
+        match &mut cluster {
+            None => outcome.report = dry_run::convert(&opened.source, options, &mut progress)?,
+            Some(cluster) => {
+                upload::run(cluster, opened.source, options, &mut outcome, &mut progress)?;
+            }
+        }
+        drop(progress);
+        // The report is printed even if this fails.
+        let activated = match &mut cluster {
+            Some(_) if self.activate && !outcome.report.is_complete() => {
+                outcome.warnings.push(NOT_ACTIVATED.to_owned());
+                Ok(())
+            }
+            Some(cluster) if self.activate => {
+                let status = cluster.activate(&outcome.id);
+                status.map(|status| outcome.state = status.state)
+            }
+            Some(_) | None => Ok(()),
+        };
+        report::print(cx, &outcome)?;
+        activated?;
+        if outcome.report.is_complete() {
+            Ok(())
+        } else {
+            Err(Failure::Quiet(INCOMPLETE))
+        }
+    }
+}
+
+/// Disables core dumps, and locks memory where there is no limit: under one, a later allocation would fail.
+fn protect_memory() -> Result<(), Failure> {
+    let may_lock = getrlimit(Resource::Memlock).current.is_none();
+    let hardened = harden(may_lock).or_else(|_| harden(false));
+    hardened.map_err(|error| Failure::Local(chain(&error)))
+}
+
+fn conversion_failed(error: &strongroom_import::Error) -> Failure {
+    Failure::Local(format!("Error converting the snapshot: {error}"))
+}

@@ -1,0 +1,52 @@
+//! `strongroom`: the server and its command line in one binary.
+#![cfg_attr(
+    test,
+    allow(
+        clippy::unwrap_used,
+        clippy::expect_used,
+        clippy::indexing_slicing,
+        clippy::panic
+    )
+)]
+
+mod commands;
+mod convert;
+mod dev;
+mod diagnose;
+mod format0;
+mod import;
+mod inspect;
+mod manual;
+mod offline_snapshot;
+mod operator;
+mod run;
+mod serve;
+#[cfg(test)]
+mod tests;
+mod version;
+
+// Registers the engines, the auth methods and the console with the core.
+use strongroom_api as _;
+use strongroom_base::process::exit;
+
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+const _: () = assert!(
+    cfg!(feature = "fips") == strongroom_kit::fips::ENABLED,
+    "enable the feature `fips` on `strongroom`, not on a library"
+);
+
+fn main() {
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    if let Err(why) = strongroom_kit::fips::check_mode(&provider) {
+        eprintln!("{why}");
+        exit(1);
+    }
+    // Both of our users of TLS, client and server, take the process's default provider. It fails only if there is one.
+    if provider.install_default().is_err() {
+        eprintln!("the cryptography provider was set twice");
+        exit(1);
+    }
+    exit(run::main())
+}

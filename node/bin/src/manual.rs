@@ -1,0 +1,129 @@
+//! `completion` and `man`: generates shell completions and manual pages.
+
+use std::{fs, path::PathBuf};
+
+use clap::{Args, ValueEnum};
+use clap_complete::{generate, shells};
+use strongroom_cli::{Context, Failure, options::Run, words::for_people};
+
+use super::commands::definition;
+use crate::version::VERSION_LINE;
+
+/// Shells that can complete commands.
+#[derive(Clone, Copy, ValueEnum)]
+enum Shell {
+    Bash,
+    Fish,
+    Zsh,
+}
+
+/// `completion`.
+#[derive(Args)]
+pub(crate) struct Completion {
+    /// Shell to generate the completion script for.
+    #[arg(value_enum)]
+    shell: Shell,
+}
+
+impl Run for Completion {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        cx.print(&self.script())
+    }
+}
+
+impl Completion {
+    fn script(&self) -> String {
+        let mut commands = definition();
+        let name = commands.get_name().to_owned();
+        let mut script = Vec::new();
+        match self.shell {
+            Shell::Bash => generate(shells::Bash, &mut commands, name, &mut script),
+            Shell::Fish => generate(shells::Fish, &mut commands, name, &mut script),
+            Shell::Zsh => generate(shells::Zsh, &mut commands, name, &mut script),
+        }
+        let script = String::from_utf8_lossy(&script);
+        match self.shell {
+            Shell::Bash | Shell::Zsh => for_people(&script),
+            Shell::Fish => script.lines().map(with_old_options).collect(),
+        }
+    }
+}
+
+/// What fish calls an old-style option is a long one with one dash.
+fn with_old_options(line: &str) -> String {
+    if line.starts_with("complete ") {
+        format!("{}\n", line.replacen(" -l ", " -o ", 1))
+    } else {
+        format!("{line}\n")
+    }
+}
+
+/// `man`.
+#[derive(Args)]
+pub(crate) struct Man {
+    /// Directory to write the pages to, such as /usr/local/share/man/man1.
+    directory: PathBuf,
+}
+
+impl Run for Man {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let pages = pages();
+        for (name, text) in &pages {
+            let path = self.directory.join(name);
+            fs::write(&path, text).map_err(|error| {
+                Failure::Local(format!("writing {} failed: {error}", path.display()))
+            })?;
+        }
+        let (count, place) = (pages.len(), self.directory.display());
+        cx.print(&format!("Success! Wrote {count} pages to: {place}\n"))
+    }
+}
+
+/// Every page's file name and text.
+fn pages() -> Vec<(String, String)> {
+    let mut commands = definition();
+    commands.build();
+    let mut pages = Vec::new();
+    let mut open = vec![commands];
+    while let Some(command) = open.pop() {
+        let below = command
+            .get_subcommands()
+            .filter(|below| !below.is_hide_set());
+        open.extend(below.cloned());
+        let page = clap_mangen::Man::new(command).source(VERSION_LINE);
+        let mut text = Vec::new();
+        // A Vec takes everything.
+        let _ = page.render(&mut text);
+        let text = String::from_utf8_lossy(&text).replace(r"\-\-", r"\-");
+        pages.push((page.get_filename(), text));
+    }
+    pages
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flags_have_one_dash() {
+        for (shell, wanted) in [
+            (Shell::Bash, "-output-curl-string"),
+            (Shell::Fish, "-o output-curl-string"),
+            (Shell::Zsh, "'-output-curl-string["),
+        ] {
+            let script = Completion { shell }.script();
+            assert!(script.contains(wanted));
+            assert!(!script.contains("--output-curl-string"));
+        }
+        let pages = pages();
+        let (_, text) = pages
+            .iter()
+            .find(|(name, _)| name == "strongroom-kv-metadata-get.1")
+            .unwrap();
+        assert!(
+            text.contains(r"\-output\-curl\-string") && !text.contains(r"\-\-"),
+            "{text}"
+        );
+        assert!(!pages.iter().any(|(name, _)| name.contains("events")));
+    }
+}

@@ -1,0 +1,118 @@
+//! `operator storage snapshot`.
+//!
+//! The checksums are not sealed, so the file is restored with `-force`. Sealing would need a login to the HSM, whose PIN guard is in the
+//! data directory, which must not change; and it would vouch for files that anybody with access to the disk could have altered.
+
+use std::{
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+};
+
+use clap::Args;
+use strongroom_backup::snapshot::archive::{self, Own, PutRow};
+use strongroom_base::{VERSION, clock, errors::chain};
+use strongroom_cli::{Context, Failure, options::Run, snapshot::Target};
+use strongroom_raft::{Identity, OfflineState};
+use strongroom_server::{
+    process::options::cluster_uuid,
+    unsealed::save::{Source, describe},
+};
+
+/// `operator storage snapshot`.
+#[derive(Args)]
+pub(crate) struct OfflineSnapshot {
+    /// Save the readable data even if the Raft log is missing or damaged. Acknowledged writes may be missing from the snapshot.
+    #[arg(long)]
+    allow_data_loss: bool,
+    /// Data directory of the stopped node.
+    #[arg(value_name = "PATH-TO-DATA")]
+    path: PathBuf,
+    /// The snapshot file to write, outside the data directory.
+    file: PathBuf,
+}
+
+impl Run for OfflineSnapshot {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let failed = |why: String| Failure::Local(format!("Error taking the snapshot: {why}"));
+        let (identity, state) = self.open().map_err(failed)?;
+        let index = state.index();
+        if let Some(why) = state.log_damage() {
+            let loss = format!(
+                "the Raft log is incomplete ({why}), so acknowledged writes after index {index} may be missing"
+            );
+            if !self.allow_data_loss {
+                return Err(failed(format!(
+                    "{loss}. Use another node's data directory, or -allow-data-loss"
+                )));
+            }
+            cx.complain(&format!("WARNING! {loss}."));
+        }
+        self.write(&identity, &state).map_err(failed)?;
+        cx.print(&format!(
+            "Success! Saved the data of node {} at index {index}, term {}. The checksums are not sealed: restore it with \
+             \"strongroom operator raft snapshot restore -force\".\n",
+            identity.name,
+            state.term()
+        ))
+    }
+}
+
+impl OfflineSnapshot {
+    fn open(&self) -> Result<(Identity, OfflineState), String> {
+        let identity = Identity::load(&self.path).map_err(|error| chain(&error))?;
+        let identity = identity.ok_or_else(|| {
+            let dir = self.path.display();
+            format!("`{dir}` is not a data directory: it has no node.json")
+        })?;
+        if is_inside(&self.file, &self.path) {
+            let file = self.file.display();
+            return Err(format!(
+                "`{file}` is inside the data directory; choose a path outside it"
+            ));
+        }
+        let state = OfflineState::open(&self.path, &identity).map_err(|error| chain(&error))?;
+        Ok((identity, state))
+    }
+
+    fn write(&self, identity: &Identity, state: &OfflineState) -> Result<(), String> {
+        let facts = Own {
+            software: VERSION.to_owned(),
+            created: clock::rfc3339(clock::now_ms()),
+            cluster_id: cluster_uuid(&identity.cluster_id),
+            ..Own::default()
+        };
+        let meta = describe(state, facts);
+        let meta = meta.map_err(|error| format!("reading the state failed: {error}"))?;
+        if meta.strongroom.seal_keys.is_empty() {
+            return Err("the node has not received the cluster's data".to_owned());
+        }
+        let failed = |error: io::Error| format!("`{}`: {error}", self.file.display());
+        let mut target = Target::open(&self.file).map_err(failed)?;
+        let out = io::BufWriter::new(&mut target.file);
+        archive::write(out, &meta, |put| state.each_row(put), |_| Ok(Vec::new()))
+            .and_then(|mut out| out.flush())
+            .map_err(failed)?;
+        target.keep()
+    }
+}
+
+impl Source for OfflineState {
+    fn position(&self) -> (u64, u64, u64) {
+        (self.index(), self.term(), self.put_count())
+    }
+
+    fn membership(&self) -> (Vec<(strongroom_raft::PeerInfo, bool)>, u64) {
+        self.members()
+    }
+
+    fn each_row(&self, put: &mut PutRow<'_>) -> io::Result<()> {
+        self.for_each_row(put)
+    }
+}
+
+/// A path that cannot be resolved fails when it is opened.
+fn is_inside(file: &Path, dir: &Path) -> bool {
+    let parent = file.parent().filter(|it| !it.as_os_str().is_empty());
+    let parent = parent.unwrap_or(Path::new(".")).canonicalize();
+    matches!((parent, dir.canonicalize()), (Ok(parent), Ok(dir)) if parent.starts_with(&dir))
+}

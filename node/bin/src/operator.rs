@@ -1,0 +1,185 @@
+//! The subcommands of `operator`.
+
+use clap::Subcommand;
+use strongroom_cli::{
+    Context, Failure,
+    dr::Dr,
+    generate_root::GenerateRoot,
+    init::Init,
+    operator::{KeyStatus, Members, Rotate, Seal},
+    options::{OnServer, Run, WithFormat},
+    raft::{Raft, StepDown},
+    rekey::{Rekey, RotateKeys},
+    replace::Replace,
+    unseal::Unseal,
+    upgrade::Upgrade,
+};
+
+use super::{convert::Convert, diagnose::Diagnose, import::Import, serve};
+
+/// `operator …`.
+#[derive(Subcommand)]
+pub(crate) enum Operator {
+    /// Convert a data directory or a snapshot of format 0.
+    ///
+    /// Format 0 stores the Raft log in RocksDB. The command runs offline, with the node's configuration and HSM, and does not modify the
+    /// original. Convert a cluster once, from the directories of a majority of its stopped nodes. The result is a single-node cluster,
+    /// which the other nodes join with empty data directories.
+    #[command(after_help = "Examples:
+  $ strongroom operator convert -config=strongroom.hcl -from=data -to=data.new
+  $ strongroom operator convert -config=strongroom.hcl -from=data -from=node-2 -from=node-3 -to=data.new
+  $ strongroom operator convert -config=strongroom.hcl -from=old.snap -to=new.snap")]
+    Convert(Convert),
+    /// Check whether a node can start: configuration, TLS, disk, seal and peers.
+    ///
+    /// Run it on the node's host, with the server's user and environment. If the server is stopped, the command logs in to the HSM under
+    /// the server's PIN guard; otherwise it reads the server's seal status. The exit code is 0 if all checks pass, 2 for warnings, and 1
+    /// for a failure.
+    #[command(
+        after_help = "Example:\n  $ strongroom operator diagnose -config=/etc/strongroom/strongroom.hcl"
+    )]
+    Diagnose(WithFormat<Diagnose>),
+    /// Check disaster recovery (DR) replication, and switch to a secondary.
+    #[command(subcommand)]
+    Dr(Dr),
+    /// Generate a root token from recovery or unseal key shares.
+    ///
+    /// Start with -init, then run the command once for each share until the threshold is reached. Without SHARE, the command prompts for
+    /// it; "-" reads it from standard input. A token is also required unless the listener allows unauthenticated root generation, which
+    /// loopback listeners do by default.
+    #[command(after_help = "Example:
+  $ strongroom operator generate-root -init
+  $ strongroom operator generate-root
+  $ strongroom operator generate-root -decode=ENCODED-TOKEN -otp=OTP")]
+    GenerateRoot(OnServer<WithFormat<GenerateRoot>>),
+    /// Import a Raft snapshot of Vault or OpenBao into an empty cluster.
+    ///
+    /// Requires a root token. The command prompts for the source's unseal key shares, or reads one from each line of standard input. The
+    /// cluster serves no clients until the import is loaded. It then serves them without revoking leases or rotating credentials in other
+    /// systems, until you activate the import. The exit code is 3 if something was not imported or is disabled.
+    #[command(after_help = "Examples:
+  $ strongroom operator import -dry-run vault.snap
+  $ strongroom operator import vault.snap
+  $ strongroom operator import -activate")]
+    Import(OnServer<WithFormat<Import>>),
+    /// Initialize a cluster.
+    ///
+    /// Generates the cluster's keys, protects them with the seal, and prints the key shares and the initial root token. These cannot be
+    /// displayed again. Run it on one node only; the other nodes join that one.
+    #[command(after_help = "Example:\n  $ strongroom operator init")]
+    Init(OnServer<WithFormat<Init>>),
+    /// Print the term, install time and encryption count of the barrier key.
+    KeyStatus(OnServer<WithFormat<KeyStatus>>),
+    /// List the cluster's nodes with their addresses, versions and active status.
+    Members(OnServer<WithFormat<Members>>),
+    /// Manage the Raft cluster and its snapshots.
+    #[command(subcommand)]
+    Raft(Raft),
+    /// Replace the key shares or the root key (older form of rotate-keys).
+    Rekey(OnServer<WithFormat<Rekey>>),
+    /// Replace nodes with new ones without downtime.
+    ///
+    /// Starts the new nodes, then stops and removes each old node once its successor is a voter and has proved that it can unseal. The
+    /// command stops at the first problem; run it again to resume. -address must be a load balancer, or a node that is not being replaced.
+    #[command(
+        after_help = "Example:\n  $ strongroom operator replace -start='./up $NODE' -stop='./down $NODE' a1=b1 a2=b2 a3=b3"
+    )]
+    Replace(OnServer<Replace>),
+    /// Replace the recovery or unseal key shares, or the root key.
+    ///
+    /// Start with -init, then run the command once for each current share until the threshold is reached. Without SHARE, the command
+    /// prompts for it; "-" reads it from standard input. A token is also required unless the listener allows unauthenticated rekeying,
+    /// which loopback listeners do by default.
+    #[command(after_help = "Example:
+  $ strongroom operator rotate-keys -target=recovery -init -verify -key-shares=5 -key-threshold=3
+  $ strongroom operator rotate-keys -target=recovery
+  $ strongroom operator rotate-keys -target=recovery -verify")]
+    RotateKeys(OnServer<WithFormat<RotateKeys>>),
+    /// Rotate the barrier encryption key.
+    ///
+    /// All nodes encrypt new data with the new key. Data encrypted with older keys remains readable.
+    #[command(after_help = "Example:\n  $ strongroom operator rotate")]
+    Rotate(OnServer<WithFormat<Rotate>>),
+    /// Seal the node at -address, or manage the seal keys with a subcommand.
+    ///
+    /// The node discards its keys from memory and rejects requests until it is unsealed, or, with auto-unseal, restarted. The subcommands
+    /// manage the cluster's seal keys and do not seal the node.
+    Seal(OnServer<Seal>),
+    /// Allow one more attempt with the HSM's PIN.
+    ///
+    /// A few wrong PINs lock the token, so the PIN guard blocks a PIN that the HSM rejected, or whose result is unknown, even after a
+    /// restart. If the configured PIN is correct, run this command on the node's host.
+    SealResetPinGuard(serve::ResetPinGuard),
+    /// Transfer leadership to another node.
+    ///
+    /// Any node accepts the command, which returns when the new leader is elected. Requests wait during the transfer and do not fail.
+    #[command(after_help = "Example:\n  $ strongroom operator step-down -to=node-2")]
+    StepDown(OnServer<StepDown>),
+    /// Inspect or snapshot the data directory of a stopped node.
+    #[command(subcommand)]
+    Storage(Storage),
+    /// Provide an unseal key to a node.
+    ///
+    /// With a Shamir seal, a node starts sealed and unseals when it has received the threshold of unseal keys, in any order. Without KEY,
+    /// the command prompts for it; "-" reads it from standard input.
+    #[command(after_help = "Example:\n  $ strongroom operator unseal")]
+    Unseal(OnServer<WithFormat<Unseal>>),
+    /// Check and finalize a rolling upgrade.
+    #[command(subcommand)]
+    Upgrade(Upgrade),
+    /// Validate configuration files.
+    ///
+    /// Reads the files as "strongroom server" does, and prints the location of every error and of every setting that has no effect. The
+    /// exit code is 0 if the configuration is valid, and 1 otherwise.
+    #[command(
+        after_help = "Example:\n  $ strongroom operator validate-config -config=/etc/strongroom/strongroom.hcl"
+    )]
+    ValidateConfig(WithFormat<serve::ValidateConfig>),
+}
+
+impl Run for Operator {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        match self {
+            Self::Convert(command) => command.run(cx),
+            Self::Diagnose(command) => command.run(cx),
+            Self::Dr(command) => command.run(cx),
+            Self::GenerateRoot(command) => command.run(cx),
+            Self::Import(command) => command.run(cx),
+            Self::Init(command) => command.run(cx),
+            Self::KeyStatus(command) => command.run(cx),
+            Self::Members(command) => command.run(cx),
+            Self::Raft(command) => command.run(cx),
+            Self::Rekey(command) => command.run(cx),
+            Self::Replace(command) => command.run(cx),
+            Self::RotateKeys(command) => command.run(cx),
+            Self::Rotate(command) => command.run(cx),
+            Self::Seal(command) => command.run(cx),
+            Self::SealResetPinGuard(command) => command.run(cx),
+            Self::StepDown(command) => command.run(cx),
+            Self::Storage(Storage::Inspect(command)) => command.run(cx),
+            Self::Storage(Storage::Snapshot(command)) => command.run(cx),
+            Self::Unseal(command) => command.run(cx),
+            Self::Upgrade(command) => command.run(cx),
+            Self::ValidateConfig(command) => command.run(cx),
+        }
+    }
+}
+
+/// `operator storage …`.
+#[derive(Subcommand)]
+pub(crate) enum Storage {
+    /// List the stored entries of a stopped node.
+    ///
+    /// Prints every storage key with its encryption layer (plain, barrier or seal-wrapped), its length and a hex dump. Nothing is
+    /// decrypted.
+    #[command(after_help = "Example:\n  $ strongroom operator storage inspect /var/lib/strongroom")]
+    Inspect(WithFormat<serve::Inspect>),
+    /// Save a snapshot from the data directory of a stopped node.
+    ///
+    /// It includes the writes that are only in the Raft log. Needs no server and no seal, decrypts nothing, and does not change the directory.
+    /// Restore the file with -force.
+    #[command(
+        after_help = "Example:\n  $ strongroom operator storage snapshot /var/lib/strongroom node.snap"
+    )]
+    Snapshot(super::offline_snapshot::OfflineSnapshot),
+}

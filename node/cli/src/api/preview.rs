@@ -1,0 +1,201 @@
+//! What is printed in place of a request: `-output-curl-string` and `-output-policy`.
+
+use std::path::Path;
+
+use http::Method;
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+use strongroom_client::{Pem, TlsParameters};
+use strongroom_kit::glob;
+
+use super::{Api, ApiError};
+
+/// Paths at which every operation needs `sudo`, here or in Vault.
+const SUDO: &[&str] = &[
+    "auth/token/accessors",
+    "auth/token/revoke-orphan",
+    "identity/entity/merge",
+    "pki/issuer/*/sign-self-issued",
+    "pki/root",
+    "pki/root/sign-self-issued",
+    "ssh/config/zeroaddress",
+    "sys/audit",
+    "sys/audit/*",
+    "sys/auth/*",
+    "sys/config/auditing/*",
+    "sys/config/cors",
+    "sys/config/ui/*",
+    "sys/import",
+    "sys/import/*",
+    "sys/internal/counters/activity/export",
+    "sys/internal/inspect/*",
+    "sys/leases",
+    "sys/leases/count",
+    "sys/leases/lookup/*",
+    "sys/leases/revoke-force/*",
+    "sys/leases/revoke-prefix/*",
+    "sys/leases/tidy",
+    "sys/plugins/catalog/*",
+    "sys/plugins/runtimes/catalog",
+    "sys/plugins/runtimes/catalog/*",
+    "sys/raw",
+    "sys/raw/*",
+    "sys/remount",
+    "sys/replication/dr/primary/*",
+    "sys/replication/dr/secondary/enable",
+    "sys/replication/dr/secondary/generate-public-key",
+    "sys/replication/performance/primary/secondary-token",
+    "sys/replication/reindex",
+    "sys/revoke-force/*",
+    "sys/revoke-prefix/*",
+    "sys/rotate",
+    "sys/rotate/cluster-ca",
+    "sys/rotate/keyring",
+    "sys/rotate/root",
+    "sys/rotate/seal",
+    "sys/seal",
+    "sys/sealwrap/*",
+    "sys/step-down",
+    "sys/storage/raft/backup/config",
+    "sys/storage/raft/backup/location",
+    "sys/storage/raft/backup/location/*",
+    "sys/storage/raft/snapshot-auto/config",
+    "sys/storage/raft/snapshot-auto/config/*",
+    "sys/storage/raft/snapshot-auto/location",
+    "sys/storage/raft/snapshot-auto/location/*",
+    "sys/storage/raft/verify",
+];
+/// Paths at which only changes need it.
+const SUDO_TO_CHANGE: &[&str] = &["sys/managed-keys/*", "sys/storage/raft/feature-level"];
+
+#[derive(Clone)]
+pub(super) enum Preview {
+    /// With curl's options for the connection.
+    Curl(Vec<String>),
+    Policy,
+}
+
+/// The body of a request.
+#[derive(Clone, Copy)]
+pub enum Data<'a> {
+    Json(&'a str),
+    File(&'a Path),
+}
+
+impl Preview {
+    pub(super) fn curl(tls: &TlsParameters, socket: Option<&Path>) -> Self {
+        fn file(pem: &Pem) -> Option<&Path> {
+            match pem {
+                Pem::File(path) => Some(path),
+                Pem::Inline(_) => None,
+            }
+        }
+        let client = tls.client.as_ref();
+        let paths = [
+            ("--cacert", tls.ca.as_ref().and_then(file)),
+            ("--capath", tls.ca_dir.as_deref()),
+            ("--cert", client.and_then(|(cert, _)| file(cert))),
+            ("--key", client.and_then(|(_, key)| file(key))),
+            ("--unix-socket", socket),
+        ];
+        let paths = paths.into_iter().filter_map(|(option, path)| {
+            Some(format!("{option} {}", quoted(&path?.to_string_lossy())))
+        });
+        let insecure = tls.skip_verify.then(|| "--insecure".to_owned());
+        Self::Curl(insecure.into_iter().chain(paths).collect())
+    }
+}
+
+impl Api {
+    /// The text for a request to `target`, an encoded path with its query.
+    pub fn show(&self, method: &Method, target: &str, data: Option<Data<'_>>) -> ApiError {
+        ApiError::Shown(match &self.preview {
+            Preview::Curl(options) => self.curl(options, method, target, data),
+            Preview::Policy => policy(method, target),
+        })
+    }
+
+    /// The token stays out of it.
+    fn curl(
+        &self,
+        options: &[String],
+        method: &Method,
+        target: &str,
+        data: Option<Data<'_>>,
+    ) -> String {
+        let mut words = vec!["curl".to_owned()];
+        words.extend_from_slice(options);
+        if method != Method::GET {
+            words.push(format!("-X {method}"));
+        }
+        words.push("-H \"X-Vault-Request: true\"".to_owned());
+        if self.token.is_some() {
+            words.push("-H \"X-Vault-Token: $(strongroom print token)\"".to_owned());
+        }
+        if *method == Method::PATCH {
+            words.push("-H \"Content-Type: application/merge-patch+json\"".to_owned());
+        }
+        for (name, value) in &self.headers {
+            let value = String::from_utf8_lossy(value.as_bytes());
+            words.push(format!("-H {}", quoted(&format!("{name}: {value}"))));
+        }
+        if let Some(Data::Json(body)) = data {
+            words.push(format!("-d {}", quoted(body)));
+        }
+        words.push(quoted(&self.url(target)));
+        if let Some(Data::File(file)) = data {
+            let file = quoted(&format!("@{}", file.display()));
+            words.push(format!("--data-binary {file}"));
+        }
+        words.join(" ")
+    }
+}
+
+/// In single quotes for a shell.
+fn quoted(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "'\\''"))
+}
+
+fn policy(method: &Method, target: &str) -> String {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let path = percent_decode_str(path).decode_utf8_lossy();
+    let is_list = method.as_str() == "LIST" || query.split('&').any(|pair| pair == "list=true");
+    let capabilities = match method.as_str() {
+        _ if is_list => r#""list""#,
+        "GET" => r#""read""#,
+        "DELETE" => r#""delete""#,
+        "PATCH" => r#""patch""#,
+        _ => r#""create", "update""#,
+    };
+    let is_in = |patterns: &[&str]| patterns.iter().any(|pattern| glob::matches(pattern, &path));
+    let is_change = !is_list && method != Method::GET && !path.ends_with("/test/sign");
+    let needs_sudo = is_in(SUDO) || (is_change && is_in(SUDO_TO_CHANGE));
+    let sudo = if needs_sudo { r#", "sudo""# } else { "" };
+    let path = Value::from(path.as_ref());
+    format!("path {path} {{\n  capabilities = [{capabilities}{sudo}]\n}}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_endpoint_that_needs_sudo_gets_it() {
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/api");
+        let pages = std::fs::read_dir(folder).unwrap();
+        let pages = pages.map(|page| std::fs::read_to_string(page.unwrap().path()).unwrap());
+        let reference: String = pages.collect();
+        let lines = reference.lines();
+        let rows = lines.filter(|line| line.starts_with("### `") && line.contains("(**sudo**"));
+        let rows: Vec<_> = rows.map(|line| line.split('`').nth(1).unwrap()).collect();
+        assert!(rows.len() > 50);
+        for row in rows {
+            let (method, path) = row.split_once(' ').unwrap();
+            let printed = policy(&method.parse().unwrap(), path);
+            assert!(printed.contains("\"sudo\""), "add {row} to SUDO");
+        }
+        for path in ["sys/auth", "sys/seal-status", "sys/managed-keys/pkcs11/a"] {
+            assert!(!policy(&Method::GET, path).contains("sudo"), "{path}");
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! `audit …`.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, BufReader},
+    path::PathBuf,
+};
+
+use clap::{Args, Subcommand};
+use http::Method;
+use serde_json::{Value, json};
+use strongroom_core::audit;
+
+use super::{
+    Context, Failure,
+    logical::{pairs, sanitize},
+    options::{OnServer, Run, WithFormat},
+    output::{Format, Ordered, plain, table},
+    secret,
+};
+
+/// `audit …`.
+#[derive(Subcommand)]
+pub enum Audit {
+    /// Disable an audit device.
+    Disable(OnServer<Disable>),
+    /// Enable an audit device.
+    #[command(
+        after_help = "Example:\n  $ strongroom audit enable file file_path=/var/log/strongroom/audit.log"
+    )]
+    Enable(OnServer<Enable>),
+    /// List enabled audit devices.
+    List(OnServer<WithFormat<List>>),
+    /// Verify the integrity of audit log files.
+    ///
+    /// Pass the files of one device on one node, oldest first. No server or key is required. The exit code is 0 if no record is missing or
+    /// modified, and 2 otherwise.
+    #[command(
+        after_help = "Example:\n  $ strongroom audit verify audit.log.2 audit.log.1 audit.log"
+    )]
+    Verify(Verify),
+}
+
+impl Run for Audit {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        match self {
+            Self::Disable(command) => command.run(cx),
+            Self::Enable(command) => command.run(cx),
+            Self::List(command) => command.run(cx),
+            Self::Verify(command) => command.run(cx),
+        }
+    }
+}
+
+/// `audit disable`.
+#[derive(Args)]
+pub struct Disable {
+    /// Path of the audit device, as "audit list" shows it.
+    path: String,
+}
+
+impl Run for Disable {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let path = sanitize(&self.path);
+        cx.api()?
+            .call(Method::DELETE, &format!("sys/audit/{path}"), None)
+            .map_err(|error| error.during("Error disabling audit device"))?;
+        cx.print(&format!(
+            "Success! Disabled audit device (if it was enabled) at: {path}/\n"
+        ))
+    }
+}
+
+/// `audit enable`.
+#[derive(Args)]
+pub struct Enable {
+    /// Description of the audit device.
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
+    /// Mark the audit device as local to this cluster.
+    #[arg(long)]
+    local: bool,
+    /// Path to enable the device at [default: the device type].
+    #[arg(long)]
+    path: Option<String>,
+    /// Device type: file, syslog or socket.
+    #[arg(value_name = "TYPE")]
+    kind: String,
+    /// Device options.
+    #[arg(value_name = "K=V")]
+    data: Vec<String>,
+}
+
+impl Run for Enable {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let kind = self.kind.trim();
+        let path = sanitize(self.path.as_deref().unwrap_or(kind));
+        let body = json!({
+            "type": kind,
+            "description": self.description.unwrap_or_default(),
+            "options": pairs(cx, &self.data)?,
+            "local": self.local,
+        });
+        cx.api()?
+            .call(Method::PUT, &format!("sys/audit/{path}"), Some(&body))
+            .map_err(|error| error.during("Error enabling audit device"))?;
+        cx.print(&format!(
+            "Success! Enabled the {kind} audit device at: {path}/\n"
+        ))
+    }
+}
+
+/// `audit list`.
+#[derive(Args)]
+pub struct List {
+    /// Print the options of each device.
+    #[arg(long)]
+    detailed: bool,
+}
+
+/// Vault's order.
+const FIELDS: &[&str] = &["type", "description", "options", "local", "path"];
+
+impl Run for List {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let answer = cx
+            .api()?
+            .get("sys/audit")
+            .map_err(|error| error.during("Error listing audits"))?
+            .unwrap_or_default();
+        let devices: BTreeMap<&String, &Value> = answer
+            .get("data")
+            .and_then(Value::as_object)
+            .into_iter()
+            .flatten()
+            .collect();
+        if cx.format != Format::Table {
+            let devices: BTreeMap<&String, Ordered> = devices
+                .into_iter()
+                .map(|(path, device)| (path, Ordered::pick(device, FIELDS)))
+                .collect();
+            return secret::print_structured(cx, &devices);
+        }
+        if devices.is_empty() {
+            cx.print("No audit devices are enabled.\n")?;
+            return Err(Failure::Quiet(2));
+        }
+        let shown = if self.detailed { 5 } else { 3 };
+        let headings = ["Path", "Type", "Description", "Replication", "Options"];
+        let mut rows = vec![
+            headings
+                .into_iter()
+                .take(shown)
+                .map(str::to_owned)
+                .collect(),
+        ];
+        for (path, device) in devices {
+            rows.push(row(path, device).into_iter().take(shown).collect());
+        }
+        cx.print(&table(&rows))
+    }
+}
+
+fn row(path: &str, device: &Value) -> [String; 5] {
+    let field = |name: &str| device.get(name).map_or_else(String::new, plain);
+    let is_local = device.get("local") == Some(&Value::Bool(true));
+    let options = device.get("options").and_then(Value::as_object);
+    let options: Vec<String> = options
+        .into_iter()
+        .flatten()
+        .map(|(name, value)| format!("{name}={}", plain(value)))
+        .collect();
+    [
+        path.to_owned(),
+        field("type"),
+        field("description"),
+        if is_local { "local" } else { "replicated" }.to_owned(),
+        options.join(" "),
+    ]
+}
+
+/// `audit verify`.
+#[derive(Args)]
+pub struct Verify {
+    /// Files of one audit device on one node, oldest first.
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+}
+
+impl Run for Verify {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let unreadable = |error: io::Error| Failure::Local(error.to_string());
+        let mut files = Vec::new();
+        for path in &self.files {
+            let name = path.display().to_string();
+            let file = File::open(path)
+                .map_err(|error| Failure::Local(format!("Error opening {name}: {error}")))?;
+            files.push((name, BufReader::new(file)));
+        }
+        let report = audit::verify(files).map_err(unreadable)?;
+        cx.print(&format!("{report}\n"))?;
+        if report.is_whole() {
+            Ok(())
+        } else {
+            Err(Failure::Quiet(2))
+        }
+    }
+}

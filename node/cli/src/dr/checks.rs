@@ -1,0 +1,360 @@
+//! What a switchover checks before the demotion. No check changes anything.
+
+use std::time::Duration;
+
+use http::StatusCode;
+use serde_json::{Value, json};
+use strongroom_core::ports::replication::{
+    DrConnection, DrMode, DrSealProtection, DrState, DrStatus,
+};
+use url::Url;
+
+use super::{
+    site::{self, ELECTION, Error, Outcome, Site, poll, retry, strings},
+    status::why_not_promotable,
+};
+
+/// The results of the checks.
+#[derive(Default)]
+pub(super) struct Findings {
+    /// Each prevents the switchover.
+    pub(super) problems: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Findings {
+    /// Checks that `new` is an up-to-date secondary of `old`. Returns whether it receives the changes of `old`.
+    pub(super) fn replication(
+        &mut self,
+        old: &DrStatus,
+        new: &DrStatus,
+        max_lag: Duration,
+    ) -> bool {
+        let before = self.problems.len();
+        if old.mode != DrMode::Primary {
+            self.problem("the cluster at -address (VAULT_ADDR) is not a DR primary");
+        }
+        if new.mode != DrMode::Secondary {
+            self.problem("the cluster at -secondary-address is not a DR secondary");
+        }
+        if self.problems.len() > before {
+            return false;
+        } else if old.cluster_id != new.cluster_id {
+            self.problem("the secondary belongs to another replication set");
+            return false;
+        }
+        let (own, others): (Vec<_>, Vec<_>) = old
+            .secondaries
+            .iter()
+            .partition(|peer| peer.node_id == new.secondary_id);
+        match own.first() {
+            None => self.problem("the secondary is not one of this primary's secondaries"),
+            Some(peer) if peer.connection_status != DrConnection::Connected => {
+                self.problem("the primary reports that the secondary is not connected");
+            }
+            Some(_) => {}
+        }
+        if old.epoch != new.epoch {
+            self.problems.push(format!(
+                "the primary is at epoch {}, and the secondary at epoch {}",
+                old.epoch, new.epoch
+            ));
+        }
+        if let Some(why) = why_not_promotable(new) {
+            self.problem(why);
+        }
+        if new.state != DrState::StreamWals {
+            let state = json!(new.state);
+            self.problems.push(format!(
+                "the secondary's state is {state}, not \"stream-wals\""
+            ));
+        }
+        for (role, status) in [("primary", old), ("secondary", new)] {
+            if !status.last_error.is_empty() {
+                self.problems
+                    .push(format!("the {role} reports: {}", status.last_error));
+            }
+        }
+        let is_streaming = self.problems.len() == before;
+        let lag = own.first().map_or(0, |peer| peer.lag_ms).max(new.lag_ms);
+        if Duration::from_millis(lag) > max_lag {
+            self.problems.push(format!(
+                "the secondary is {lag} ms behind, which is more than -max-lag"
+            ));
+        }
+        if !others.is_empty() {
+            let ids: Vec<_> = others.iter().map(|peer| peer.node_id.as_str()).collect();
+            self.warnings.push(format!(
+                "after the switchover, these secondaries receive no changes until each gets an activation token from the new primary at \
+                 {}: {}",
+                site::UPDATE_PRIMARY,
+                ids.join(", ")
+            ));
+        }
+        if old.former_primary_unconfirmed {
+            let warning = "the primary's own former primary has not confirmed that it has stopped serving clients";
+            self.warnings.push(warning.to_owned());
+        }
+        is_streaming
+    }
+
+    /// Checks that the address of `primary` is that of one node. Behind a load balancer, it could not be promoted again.
+    pub(super) fn direct_address(&mut self, primary: &mut Site, token: &str) {
+        let response = retry(ELECTION, || primary.get(Some(token), site::HA_STATUS));
+        let Some(response) = self.optional("primary", response) else {
+            return;
+        };
+        let nodes = response.pointer("/data/nodes").and_then(Value::as_array);
+        let addresses: Vec<_> = nodes
+            .into_iter()
+            .flatten()
+            .filter_map(|node| node.get("api_address")?.as_str())
+            .collect();
+        let origin = |address: &str| Url::parse(address).ok().map(|url| url.origin());
+        let given = origin(&primary.address);
+        if addresses.iter().filter(|it| origin(it) == given).count() != 1 {
+            self.problems.push(format!(
+                "-address (VAULT_ADDR) is not the api_addr of a single node ({}), and a load balancer sends no requests to a demoted \
+                 cluster; use a node's address, or pass -direct-address if this one does not depend on a health check",
+                addresses.join(", ")
+            ));
+        }
+    }
+
+    /// Checks that `token` has the `needed` capabilities, and stays valid for `lifetime`. Policies and tokens are replicated, so the
+    /// primary's response holds for both clusters. Returns whether the checks passed.
+    pub(super) fn token(
+        &mut self,
+        primary: &mut Site,
+        (name, token): (&str, &str),
+        needed: &[(&str, &[&str])],
+        lifetime: Duration,
+    ) -> bool {
+        let before = self.problems.len();
+        let paths: Vec<_> = needed.iter().map(|(path, _)| *path).collect();
+        let request = json!({ "paths": paths });
+        let responses = retry(ELECTION, || {
+            let granted = primary.put(token, site::CAPABILITIES, &request)?;
+            Ok((granted, primary.get(Some(token), site::LOOKUP)?))
+        });
+        let (granted, lookup) = match responses {
+            Ok(responses) => responses,
+            Err(error) => {
+                let hint = if error.is_denied() {
+                    " (it must be valid, and have the default policy or its rules for this path)"
+                } else {
+                    ""
+                };
+                self.problems.push(format!(
+                    "{name} cannot be checked on the primary{hint}: {error}"
+                ));
+                return false;
+            }
+        };
+        for (path, capabilities) in needed {
+            let granted = strings(granted.get("data").and_then(|data| data.get(*path)));
+            let has = |capability: &str| granted.iter().any(|it| it == capability);
+            if !has("root") && !capabilities.iter().all(|capability| has(capability)) {
+                self.problems.push(format!(
+                    "{name} needs {} on {path}",
+                    capabilities.join(" and ")
+                ));
+            }
+        }
+        let number = |pointer: &str| lookup.pointer(pointer).and_then(Value::as_u64).unwrap_or(0);
+        let ttl = number("/data/ttl");
+        let expires = lookup.pointer("/data/expire_time");
+        if expires.is_some_and(Value::is_string) && ttl < lifetime.as_secs() {
+            self.problems.push(format!(
+                "{name} expires in {ttl} s, and must be valid for {} s with this -timeout",
+                lifetime.as_secs()
+            ));
+        }
+        if number("/data/num_uses") > 0 {
+            self.problems
+                .push(format!("{name} has a limited number of uses"));
+        }
+        self.problems.len() == before
+    }
+
+    /// Checks that the secondary accepts and audits requests with `operator`, whose policy may take `max_lag` to arrive. Returns whether
+    /// it does.
+    pub(super) fn access(
+        &mut self,
+        secondary: &mut Site,
+        operator: &str,
+        max_lag: Duration,
+    ) -> bool {
+        let accepted = poll(ELECTION + max_lag, |_| false, || probe(secondary, operator));
+        if let Err(error) = &accepted {
+            let hint = if error.is_denied() {
+                "it must be a batch token of the primary, and allow this client's address"
+            } else {
+                "audit devices are replicated, and must work on the secondary's nodes too"
+            };
+            self.problems.push(format!(
+                "the secondary does not accept requests with the operator token ({hint}): {error}"
+            ));
+        }
+        accepted.is_ok()
+    }
+
+    /// Checks the nodes and the seal of a cluster. Returns its feature level.
+    pub(super) fn health(&mut self, cluster: &mut Site, role: &str, token: &str) -> Option<u64> {
+        let read = |path: &str| {
+            let response = retry(ELECTION, || cluster.get(Some(token), path));
+            self.optional(role, response)?
+                .get_mut("data")
+                .map(Value::take)
+        };
+        let [autopilot, nodes, rewrap, level] = [
+            site::AUTOPILOT,
+            site::NODES,
+            site::REWRAP,
+            site::FEATURE_LEVEL,
+        ]
+        .map(read);
+        for (id, server) in members(autopilot.as_ref(), "servers") {
+            if flag(server, "/healthy") != Some(true) {
+                self.problems.push(format!(
+                    "autopilot reports that the {role}'s node {id:?} is not healthy"
+                ));
+            }
+        }
+        let seal = retry(ELECTION, || cluster.get(None, site::SEAL_STATUS));
+        let seal = self.optional(role, seal).unwrap_or_default();
+        // A Shamir seal is never reported as available.
+        let auto_unseals = flag(&seal, "/recovery_seal") == Some(true);
+        for (id, node) in members(nodes.as_ref(), "nodes") {
+            let error = node.get("error").and_then(Value::as_str);
+            if error.is_some_and(|error| error.ends_with("status 403")) {
+                self.warnings.push(format!(
+                    "a check of the {role}'s node {id:?} was skipped: it requires read on {}",
+                    site::EACH_NODE
+                ));
+            } else if flag(node, "/unsealed") != Some(true) {
+                let error = error.unwrap_or("the node is sealed");
+                self.problems.push(format!(
+                    "the {role}'s node {id:?} is not available: {error}"
+                ));
+            } else if auto_unseals && flag(node, "/hsm/available") == Some(false) {
+                self.problems
+                    .push(format!("the {role}'s node {id:?} cannot use its seal"));
+            }
+        }
+        let rewrap = rewrap.unwrap_or_default();
+        if !seal_types(&rewrap, "prepared").is_empty() {
+            self.problems.push(format!(
+                "a seal key rotation is in progress on the {role}; {} shows its progress",
+                site::REWRAP
+            ));
+        } else if flag(&rewrap, "/is_running") == Some(true)
+            && !seal_types(&rewrap, "decrypt-only").is_empty()
+        {
+            // Every promotion starts a rewrap, which must not prevent the switch back.
+            self.warnings.push(format!(
+                "a rewrap is in progress on the {role}; keep its older seal keys until {} allows their destruction",
+                site::REWRAP
+            ));
+        }
+        level?.get("active")?.as_u64()
+    }
+
+    /// Checks that the new primary will accept the old one as a secondary.
+    pub(super) fn hsm(&mut self, old: (&mut Site, Option<&str>), new: (&mut Site, Option<&str>)) {
+        match (has_hsm(old), has_hsm(new)) {
+            (Ok(false), Ok(true)) => self.problem(
+                "the secondary has an HSM and the primary has none, so the primary could not follow it after the switchover; to allow \
+                 that, pass -allow-without-hsm",
+            ),
+            (Ok(_), Ok(_)) => {}
+            (Err(error), _) | (_, Err(error)) => self.problems.push(error.to_string()),
+        }
+    }
+
+    /// As [`Findings::hsm`], for a break-glass key. A secondary that does not report its seal is assumed to have none.
+    pub(super) fn break_glass(&mut self, old: &DrStatus, new: &DrStatus) {
+        use DrSealProtection::{BreakGlass, Hsm, Unknown};
+        if old.seal_protection == BreakGlass && matches!(new.seal_protection, Hsm | Unknown) {
+            self.problem(
+                "the primary has a break-glass key and the secondary reports none, so the primary could not follow it after the \
+                 switchover; to allow that, pass -allow-without-hsm",
+            );
+        }
+    }
+
+    /// Names the managed keys, which replication does not copy.
+    pub(super) fn managed_keys(&mut self, primary: &mut Site, token: &str) {
+        let names = retry(ELECTION, || primary.list(token, site::MANAGED_KEYS));
+        let names = self.optional("primary", names).unwrap_or_default();
+        if !names.is_empty() {
+            self.warnings.push(format!(
+                "managed keys stay in their HSM; these work after the switchover only if the secondary's nodes can reach them: {}",
+                names.join(", ")
+            ));
+        }
+    }
+
+    /// The response to a request that the operator's own token need not allow.
+    fn optional<T>(&mut self, role: &str, response: Result<T, Error>) -> Option<T> {
+        match &response {
+            Ok(_) => {}
+            Err(error) if error.is_denied() => self
+                .warnings
+                .push(format!("a check of the {role} was skipped: {error}")),
+            Err(error) => self
+                .problems
+                .push(format!("a check of the {role} failed: {error}")),
+        }
+        response.ok()
+    }
+
+    pub(super) fn problem(&mut self, text: &str) {
+        self.problems.push(text.to_owned());
+    }
+}
+
+/// Whether a secondary accepts `operator`. The leader rejects an empty request only after it has authorized and audited it.
+pub(super) fn probe(secondary: &mut Site, operator: &str) -> Result<(), Error> {
+    match secondary.put(operator, site::UPDATE_PRIMARY, &json!({})) {
+        Err(error)
+            if error.outcome == Outcome::Rejected(StatusCode::BAD_REQUEST)
+                && error.to_string().contains("update_primary_addrs") =>
+        {
+            Ok(())
+        }
+        response => response.map(drop),
+    }
+}
+
+fn flag(value: &Value, pointer: &str) -> Option<bool> {
+    value.pointer(pointer)?.as_bool()
+}
+
+fn members<'v>(data: Option<&'v Value>, name: &str) -> Vec<(&'v String, &'v Value)> {
+    let members = data.and_then(|data| data.get(name)?.as_object());
+    members.into_iter().flatten().collect()
+}
+
+/// The seal type of each seal key in `state`.
+fn seal_types<'v>(rewrap: &'v Value, state: &str) -> Vec<&'v str> {
+    let keys = rewrap.get("seal_keys").and_then(Value::as_array);
+    let keys = keys.into_iter().flatten();
+    keys.filter(|key| key.get("state").and_then(Value::as_str) == Some(state))
+        .filter_map(|key| key.get("type")?.as_str())
+        .collect()
+}
+
+/// Whether all seals are HSMs. Without a token that can read the seal keys, only the first seal is known.
+fn has_hsm((cluster, token): (&mut Site, Option<&str>)) -> Result<bool, Error> {
+    let status = retry(ELECTION, || cluster.get(None, site::SEAL_STATUS))?;
+    let rewrap = match token.map(|token| retry(ELECTION, || cluster.get(Some(token), site::REWRAP)))
+    {
+        Some(Ok(rewrap)) => rewrap,
+        Some(Err(error)) if !error.is_rejected() => return Err(error),
+        Some(Err(_)) | None => Value::Null,
+    };
+    let mut types = seal_types(rewrap.get("data").unwrap_or(&Value::Null), "active");
+    types.push(site::text(&status, "/type")?);
+    Ok(types.iter().all(|kind| *kind == "pkcs11"))
+}

@@ -1,0 +1,511 @@
+//! One run of a switchover: decides from the status of both clusters which steps remain, and what to do if one fails.
+//!
+//! `old` is the cluster at `-address`, and `new` the one at `-secondary-address`, whatever their modes are.
+//!
+//! Invariants
+//! - `old` is promoted again only if `new` has certainly not been promoted.
+//! - The caller's token goes to `new` only after that has reported that it is the primary of the same replication set.
+//! - After the demotion, neither a first signal nor a closed output ends the process: only it has the temporary token.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use serde_json::json;
+use strongroom_core::ports::replication::{DrMode, DrState, DrStatus};
+use zeroize::Zeroizing;
+
+use super::{
+    checks::{self, Findings},
+    credential,
+    site::{self, ELECTION, Error, Site, retry},
+    steps,
+    switchover::Switchover,
+};
+use crate::Context;
+
+/// How many times a switchover can wait for `-timeout`.
+const STEPS: u32 = 6;
+/// Added to the TTL of the temporary token, for the checks and for requests that hang.
+const TTL_MARGIN: Duration = Duration::from_secs(600);
+const UPDATE: &[&str] = &["update"];
+const SUDO: &[&str] = &["update", "sudo"];
+
+/// How far an earlier run has come.
+#[derive(Clone, Copy)]
+enum Phase {
+    /// Also every state that is not part of a switchover; the checks reject those.
+    NotStarted,
+    Demoted,
+    Promoted,
+    Attached,
+}
+
+fn phase(old: &DrStatus, new: &DrStatus) -> Phase {
+    if old.mode != DrMode::Secondary || old.cluster_id != new.cluster_id {
+        return Phase::NotStarted;
+    }
+    let is_demoted = old.primaries.is_empty();
+    let is_its_secondary = old.known_secondaries.contains(&new.secondary_id);
+    match new.mode {
+        DrMode::Primary if is_demoted && new.epoch > old.epoch => Phase::Promoted,
+        DrMode::Primary if !is_demoted && new.epoch == old.epoch => Phase::Attached,
+        DrMode::Secondary
+            if is_demoted && is_its_secondary && !old.superseded && new.epoch == old.epoch =>
+        {
+            Phase::Demoted
+        }
+        DrMode::Disabled | DrMode::Primary | DrMode::Secondary => Phase::NotStarted,
+    }
+}
+
+/// One run. Errors are complete messages for the operator.
+pub(super) struct Session<'s, 'c> {
+    pub(super) cx: &'s mut Context<'c>,
+    pub(super) flags: Switchover,
+    pub(super) old: Site,
+    pub(super) new: Site,
+    pub(super) caller: Zeroizing<String>,
+    /// Authorizes requests to a secondary: `-dr-token`, or the temporary token.
+    pub(super) operator: Option<Zeroizing<String>>,
+    /// Temporary policies to delete at the end.
+    pub(super) policies: Vec<String>,
+    /// The replication set of `old`.
+    pub(super) set_id: String,
+    pub(super) interrupted: Arc<AtomicBool>,
+}
+
+impl Session<'_, '_> {
+    pub(super) fn run(&mut self) -> Result<(), String> {
+        let (old, new) = self.statuses()?;
+        self.set_id.clone_from(&old.cluster_id);
+        match phase(&old, &new) {
+            Phase::NotStarted => self.start(&old, &new),
+            Phase::Demoted if self.flags.check => Err(format!(
+                "A switchover is incomplete, and no cluster serves clients. {}",
+                self.how_to_continue()
+            )),
+            Phase::Promoted | Phase::Attached if self.flags.check => Err(format!(
+                "{} is not the primary: {} is, and serves clients.",
+                self.old.address, self.new.address
+            )),
+            Phase::Demoted => self.resume_after_demotion(),
+            Phase::Promoted => {
+                self.say("Continuing a switchover: the secondary has been promoted.");
+                let mut peers = old.secondaries.iter();
+                if !peers.any(|peer| peer.last_remote_wal >= old.last_wal) {
+                    self.warn(
+                        "the former primary cannot confirm that it was drained; if it has writes that the new primary lacks, it saves a \
+                         snapshot in replaced/ below its storage path, and then discards them",
+                    );
+                }
+                self.attach()
+            }
+            Phase::Attached if old.state == DrState::Connecting && self.operator.is_some() => {
+                self.attach()
+            }
+            // Deletes no policies, because a switchover in the other direction may be using one.
+            Phase::Attached => {
+                self.wait_until_following()?;
+                self.say(&format!(
+                    "Nothing was changed: the clusters have already been switched, or the addresses are in the wrong order. {} is the \
+                     primary, and {old} is its secondary. To make {old} the primary, swap the two addresses.",
+                    self.new.address,
+                    old = self.old.address
+                ));
+                Ok(())
+            }
+        }
+    }
+
+    fn statuses(&mut self) -> Result<(DrStatus, DrStatus), String> {
+        let old = retry(ELECTION, || self.old.status());
+        let new = retry(ELECTION, || self.new.status());
+        let serving = match (&old, &new) {
+            (Ok(status), _) if status.mode == DrMode::Primary => {
+                format!("{} serves clients.", self.old.address)
+            }
+            (_, Ok(status)) if status.mode == DrMode::Primary => {
+                format!("{} serves clients.", self.new.address)
+            }
+            _ => "It is unknown which cluster serves clients.".to_owned(),
+        };
+        match (old, new) {
+            (Ok(old), Ok(new)) => Ok((old, new)),
+            (old, new) => {
+                let errors = [old.err(), new.err()].into_iter().flatten();
+                let errors: Vec<_> = errors.map(|error| error.to_string()).collect();
+                Err(format!(
+                    "Error reading the DR replication status:\n  * {}\n{serving} A switchover needs the address of a node of each \
+                     cluster, not of a load balancer. Run this command again when both respond.",
+                    errors.join("\n  * ")
+                ))
+            }
+        }
+    }
+
+    fn start(&mut self, old: &DrStatus, new: &DrStatus) -> Result<(), String> {
+        let Findings { problems, warnings } = self.check(old, new);
+        for warning in &warnings {
+            self.warn(warning);
+        }
+        let are_rivals = new.mode == DrMode::Primary
+            && old.cluster_id == new.cluster_id
+            && old.epoch != new.epoch;
+        let unchanged = if old.mode == DrMode::Primary && are_rivals {
+            let former = if old.epoch < new.epoch {
+                &self.old
+            } else {
+                &self.new
+            };
+            format!(
+                "Both clusters are primaries and serve clients. {} has the lower epoch; demote it at {}.",
+                former.address,
+                site::DEMOTE
+            )
+        } else if old.mode == DrMode::Primary {
+            format!(
+                "The roles are unchanged: {} serves clients.",
+                self.old.address
+            )
+        } else {
+            "The roles are unchanged; \"strongroom operator dr status\" shows them.".to_owned()
+        };
+        let operator = self.operator.clone().filter(|_| problems.is_empty());
+        let Some(operator) = operator else {
+            return Err(format!(
+                "The checks failed:\n  * {}\n{unchanged} Correct this, and run the command again.",
+                problems.join("\n  * ")
+            ));
+        };
+        self.say("All checks passed.");
+        if self.flags.check {
+            return Ok(());
+        } else if self.interrupted.load(Ordering::Relaxed) {
+            return Err(format!("Interrupted. {unchanged}"));
+        }
+        self.say(&format!("Demoting {}.", self.old.address));
+        let demoted_at = Instant::now();
+        let demoted = steps::change_mode(
+            &mut self.old,
+            &self.caller,
+            (site::DEMOTE, &json!({})),
+            DrMode::Secondary,
+            self.flags.timeout,
+        );
+        match demoted {
+            Ok(_) => self.promote(&operator, Some(demoted_at)),
+            Err(failed) if failed.is_certain => Err(format!(
+                "Error demoting the primary: {}\n{unchanged} Correct this, and run the command again.",
+                failed.error
+            )),
+            Err(failed) => Err(format!(
+                "Error demoting the primary: {}\nIt is unknown whether {} still serves clients; \"strongroom operator dr status\" shows \
+                 it. The secondary was not promoted. {}",
+                failed.error,
+                self.old.address,
+                self.how_to_continue()
+            )),
+        }
+    }
+
+    /// Runs every check that the results of earlier ones allow. Without problems, there is an operator token afterwards.
+    fn check(&mut self, old: &DrStatus, new: &DrStatus) -> Findings {
+        let mut findings = Findings::default();
+        let is_streaming = findings.replication(old, new, self.flags.max_lag);
+        if old.mode != DrMode::Primary {
+            return findings;
+        }
+        let lifetime = self.flags.timeout * STEPS;
+        let needed = [site::DEMOTE, site::SECONDARY_TOKEN, site::REVOKE_SECONDARY];
+        let needed = needed.map(|path| (path, SUDO));
+        let caller = ("your token", self.caller.as_str());
+        findings.token(&mut self.old, caller, &needed, lifetime);
+        // The token for the checks of the primary.
+        let mut reader = self.caller.clone();
+        if self.operator.is_none() {
+            self.operator = self.create_operator(&mut findings, lifetime + TTL_MARGIN);
+            reader = self.operator.clone().unwrap_or(reader);
+        }
+        if !self.flags.direct_address {
+            findings.direct_address(&mut self.old, &reader);
+        }
+        let level = findings.health(&mut self.old, "primary", &reader);
+        findings.managed_keys(&mut self.old, &reader);
+        if !old.primary_cluster_addr.is_empty() && self.flags.primary_cluster_addr.is_none() {
+            let warning = "the primary has a primary_cluster_addr; without -primary-cluster-addr, it must be able to reach the cluster_addr of \
+                the secondary's nodes";
+            findings.warnings.push(warning.to_owned());
+        }
+        let needed = [site::PROMOTE, site::PUBLIC_KEY, site::UPDATE_PRIMARY];
+        let needed = needed.map(|path| (path, UPDATE));
+        let name = "the operator token (a batch token that both clusters must accept)";
+        let operator = self.operator.as_ref().map(|token| token.as_str());
+        let accepted = operator.filter(|&token| {
+            findings.token(&mut self.old, (name, token), &needed, lifetime)
+                && is_streaming
+                && findings.access(&mut self.new, token, self.flags.max_lag)
+        });
+        if let Some(token) = accepted
+            && let Some(other) = findings.health(&mut self.new, "secondary", token)
+            && let Some(level) = level.filter(|level| *level != other)
+        {
+            findings.problems.push(format!(
+                "the primary is at feature level {level}, and the secondary at {other}; finalize the upgrade of both first"
+            ));
+        }
+        if !self.flags.allow_without_hsm {
+            findings.break_glass(old, new);
+            findings.hsm(
+                (&mut self.old, Some(reader.as_str())),
+                (&mut self.new, accepted),
+            );
+        }
+        findings
+    }
+
+    fn create_operator(
+        &mut self,
+        findings: &mut Findings,
+        ttl: Duration,
+    ) -> Option<Zeroizing<String>> {
+        let name = credential::policy_name();
+        let name = name.map_err(|why| findings.problems.push(why)).ok()?;
+        let path = credential::policy_path(&name);
+        let needed: [(&str, &[&str]); 2] = [
+            (path.as_str(), &["update", "delete"]),
+            (credential::CREATE_TOKEN, SUDO),
+        ];
+        let caller = ("without -dr-token, your token", self.caller.as_str());
+        if !findings.token(&mut self.old, caller, &needed, Duration::ZERO) {
+            return None;
+        }
+        let created = credential::create(&mut self.old, &self.caller, &name, ttl);
+        self.policies.push(name);
+        let failed = |error: Error| format!("a temporary batch token cannot be created: {error}");
+        created
+            .map_err(|error| findings.problems.push(failed(error)))
+            .ok()
+    }
+
+    /// A DR operation token is valid on one cluster only. With that of `old`, the way to a token for both is to start over.
+    fn resume_after_demotion(&mut self) -> Result<(), String> {
+        let stuck = |why: &str, how: String| {
+            format!("The primary has been demoted, and no cluster serves clients. {why}\n{how}")
+        };
+        let Some(operator) = self.operator.clone() else {
+            let why = "Your token is not valid on a secondary.";
+            return Err(stuck(why, self.how_to_continue()));
+        };
+        self.say("Continuing a switchover: the primary has been demoted.");
+        if retry(ELECTION, || checks::probe(&mut self.new, &operator)).is_ok() {
+            return self.promote(&operator, None);
+        }
+        if let Err(error) = retry(ELECTION, || checks::probe(&mut self.old, &operator)) {
+            let why = format!("Neither cluster accepts -dr-token: {error}");
+            return Err(stuck(&why, self.how_to_continue()));
+        }
+        if !self.is_unpromoted() {
+            let why = "The secondary may have been promoted meanwhile.";
+            return Err(stuck(why, self.how_to_continue()));
+        }
+        self.say("The token is valid only on the demoted cluster, so the switchover starts over.");
+        self.roll_back(&operator)?;
+        self.operator = None;
+        // The checks report a secondary that does not reconnect.
+        let _ = steps::stream((&mut self.old, &mut self.new), self.flags.timeout);
+        let (old, new) = self.statuses()?;
+        self.start(&old, &new)
+    }
+
+    fn is_unpromoted(&mut self) -> bool {
+        let status = retry(ELECTION, || self.new.status());
+        status.is_ok_and(|status| status.mode == DrMode::Secondary)
+    }
+
+    /// Drains and promotes. `demoted_at` is set if this run has demoted the primary, so no earlier run can have sent a promotion.
+    fn promote(&mut self, operator: &str, demoted_at: Option<Instant>) -> Result<(), String> {
+        self.say("Waiting until the secondary has every write.");
+        let sites = (&mut self.old, &mut self.new);
+        if let Err(error) = steps::drain(sites, self.flags.timeout, &self.interrupted) {
+            let is_certain = demoted_at.is_some() || self.is_unpromoted();
+            let why = if self.interrupted.load(Ordering::Relaxed) {
+                "Interrupted.".to_owned()
+            } else {
+                format!("The secondary was not drained: {error}")
+            };
+            return Err(self.abort(&why, operator, is_certain, demoted_at));
+        }
+        self.say(&format!("Promoting {}.", self.new.address));
+        let address = self.flags.primary_cluster_addr.as_deref();
+        let body = address.map_or(json!({}), |it| json!({ "primary_cluster_addr": it }));
+        let promoted = steps::change_mode(
+            &mut self.new,
+            operator,
+            (site::PROMOTE, &body),
+            DrMode::Primary,
+            self.flags.timeout,
+        );
+        let warnings = promoted.map_err(|failed| {
+            let why = format!("Error promoting the secondary: {}", failed.error);
+            self.abort(&why, operator, failed.is_certain, demoted_at)
+        })?;
+        for warning in &warnings {
+            self.warn(warning);
+        }
+        self.say(&format!("{} is the primary.", self.new.address));
+        self.report_outage(demoted_at);
+        self.attach()
+    }
+
+    /// Rolls back if it `is_certain` that `new` was not promoted. Returns the message for the operator.
+    fn abort(
+        &mut self,
+        why: &str,
+        operator: &str,
+        is_certain: bool,
+        demoted_at: Option<Instant>,
+    ) -> String {
+        if !is_certain {
+            return format!(
+                "{why}\n{} serves no clients. It was not promoted again, because {new} may have been promoted; \"strongroom operator dr \
+                 status -address={new}\" shows whether that serves clients. {}",
+                self.old.address,
+                self.how_to_continue(),
+                new = self.new.address
+            );
+        }
+        match self.roll_back(operator) {
+            Ok(()) => {
+                self.report_outage(demoted_at);
+                format!(
+                    "{why}\nThe switchover was rolled back: {} serves clients, and no write was lost. Correct this, and run the command \
+                     again.",
+                    self.old.address
+                )
+            }
+            Err(failed) => format!("{why}\n{failed}"),
+        }
+    }
+
+    fn roll_back(&mut self, operator: &str) -> Result<(), String> {
+        self.say(&format!("Promoting {} again.", self.old.address));
+        let promoted = steps::change_mode(
+            &mut self.old,
+            operator,
+            (site::PROMOTE, &json!({})),
+            DrMode::Primary,
+            self.flags.timeout,
+        );
+        promoted.map(drop).map_err(|failed| {
+            format!(
+                "Error promoting {} again: {}\nNo cluster is known to serve clients. {}",
+                self.old.address,
+                failed.error,
+                self.how_to_continue()
+            )
+        })
+    }
+
+    fn attach(&mut self) -> Result<(), String> {
+        let Some(operator) = self.operator.clone() else {
+            return Err(self.unprotected("your token is not valid on a secondary"));
+        };
+        self.say(&format!("Making {} its secondary.", self.old.address));
+        let attached = steps::attach(
+            (&mut self.old, &mut self.new),
+            (operator.as_str(), self.caller.as_str()),
+            self.flags.allow_without_hsm,
+            self.flags.timeout,
+        );
+        attached.map_err(|error| {
+            self.unprotected(&format!(
+                "{error}\nIts nodes must be able to reach the cluster port of the new primary's nodes."
+            ))
+        })?;
+        self.wait_until_following()?;
+        match credential::leftovers(&mut self.new, &self.caller) {
+            Ok(mut names) => {
+                names.retain(|name| !self.policies.contains(name));
+                self.policies.extend(names);
+            }
+            Err(error) => self.warn(&format!(
+                "the temporary policies of earlier runs cannot be listed: {error}"
+            )),
+        }
+        self.say(&format!(
+            "Success! {} is the primary, and {} is its secondary. Send clients to the new primary.",
+            self.new.address, self.old.address
+        ));
+        Ok(())
+    }
+
+    fn wait_until_following(&mut self) -> Result<(), String> {
+        let streaming = steps::stream((&mut self.new, &mut self.old), self.flags.timeout);
+        streaming.map_err(|error| {
+            format!(
+                "{} is the primary and serves clients. {} is its secondary, but does not receive changes yet: {error}\nRun this command \
+                 again to keep waiting.",
+                self.new.address, self.old.address
+            )
+        })
+    }
+
+    pub(super) fn delete_policies(&mut self) {
+        for name in std::mem::take(&mut self.policies) {
+            let path = credential::policy_path(&name);
+            let deleted = retry(ELECTION, || {
+                for cluster in [&mut self.old, &mut self.new] {
+                    let status = cluster.status().unwrap_or_default();
+                    if status.mode == DrMode::Primary && status.cluster_id == self.set_id {
+                        return cluster.delete(&self.caller, &path);
+                    }
+                }
+                Err(Error::unknown("no primary responds".to_owned()))
+            });
+            if let Err(error) = deleted {
+                self.warn(&format!(
+                    "the temporary policy was not deleted ({error}); run \"strongroom policy delete {name}\" on the primary"
+                ));
+            }
+        }
+    }
+
+    fn unprotected(&self, why: &str) -> String {
+        format!(
+            "{} is the primary and serves clients, but {} does not follow it, so there is no DR protection: {why}\n{}",
+            self.new.address,
+            self.old.address,
+            self.how_to_continue()
+        )
+    }
+
+    fn how_to_continue(&self) -> String {
+        format!(
+            "To finish, run this command again with the same addresses and -dr-token. Pass a batch token from before the demotion, or \
+             generate a DR operation token on the demoted cluster from recovery shares or unseal keys, starting with:\n  strongroom operator \
+             generate-root -dr-token -init -address={}",
+            self.old.address
+        )
+    }
+
+    fn report_outage(&mut self, demoted_at: Option<Instant>) {
+        if let Some(demoted_at) = demoted_at {
+            let seconds = demoted_at.elapsed().as_secs_f64();
+            self.say(&format!("Clients were not served for {seconds:.1} s."));
+        }
+    }
+
+    fn say(&mut self, line: &str) {
+        // A closed output must not stop a switchover halfway.
+        let _ = self.cx.print(&format!("{line}\n"));
+    }
+
+    fn warn(&mut self, warning: &str) {
+        self.cx.complain(&format!("Warning: {warning}"));
+    }
+}

@@ -1,0 +1,227 @@
+//! One of the two clusters of a switchover.
+//!
+//! Invariants
+//! - A request carries only the token that is passed for it.
+//! - A request is sent again only by [`retry`] or [`poll`], so the caller knows whether an attempt may have taken effect.
+
+use std::{
+    fmt,
+    time::{Duration, Instant},
+};
+
+use http::{Method, StatusCode};
+use serde::Deserialize as _;
+use serde_json::Value;
+use strongroom_client::ClientError;
+use strongroom_core::ports::replication::DrStatus;
+
+use crate::api::{Api, ApiError};
+
+pub(super) const STATUS: &str = "sys/replication/dr/status";
+pub(super) const DEMOTE: &str = "sys/replication/dr/primary/demote";
+pub(super) const SECONDARY_TOKEN: &str = "sys/replication/dr/primary/secondary-token";
+pub(super) const REVOKE_SECONDARY: &str = "sys/replication/dr/primary/revoke-secondary";
+pub(super) const PROMOTE: &str = "sys/replication/dr/secondary/promote";
+pub(super) const PUBLIC_KEY: &str = "sys/replication/dr/secondary/generate-public-key";
+pub(super) const UPDATE_PRIMARY: &str = "sys/replication/dr/secondary/update-primary";
+pub(super) const CAPABILITIES: &str = "sys/capabilities-self";
+pub(super) const LOOKUP: &str = "auth/token/lookup-self";
+pub(super) const AUTOPILOT: &str = "sys/storage/raft/autopilot/state";
+pub(super) const FEATURE_LEVEL: &str = "sys/storage/raft/feature-level";
+pub(super) const NODES: &str = "sys/nodes";
+/// `sys/nodes` asks each of the other nodes at this path, with the caller's token.
+pub(super) const EACH_NODE: &str = "sys/nodes/+";
+pub(super) const HA_STATUS: &str = "sys/ha-status";
+pub(super) const REWRAP: &str = "sys/sealwrap/rewrap";
+pub(super) const MANAGED_KEYS: &str = "sys/managed-keys/pkcs11";
+pub(super) const SEAL_STATUS: &str = "sys/seal-status";
+
+/// The usual cause of a 404 from [`STATUS`].
+pub(super) const HIDDEN_STATUS: &str =
+    "use a listener without disable_replication_status_endpoints";
+
+/// How long a check waits for a leader election.
+pub(super) const ELECTION: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// What a failed request has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// Nothing: no connection was made, or the server asked for a later attempt.
+    NotExecuted,
+    /// Nothing: the server rejected it with this status.
+    Rejected(StatusCode),
+    /// It may have taken effect, or may still do so.
+    Unknown,
+}
+
+/// A failed request.
+#[derive(Debug)]
+pub(super) struct Error {
+    pub(super) outcome: Outcome,
+    text: String,
+}
+
+impl Error {
+    pub(super) fn unknown(text: String) -> Self {
+        Self {
+            outcome: Outcome::Unknown,
+            text,
+        }
+    }
+
+    pub(super) fn is_rejected(&self) -> bool {
+        matches!(self.outcome, Outcome::Rejected(_))
+    }
+
+    pub(super) fn is_denied(&self) -> bool {
+        self.outcome == Outcome::Rejected(StatusCode::FORBIDDEN)
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl From<ApiError> for Error {
+    fn from(error: ApiError) -> Self {
+        let is_unsent = matches!(
+            &error,
+            ApiError::Client {
+                source: ClientError::Connect { .. },
+                ..
+            }
+        );
+        let outcome = match error.status() {
+            Some(StatusCode::PRECONDITION_FAILED | StatusCode::TOO_MANY_REQUESTS) => {
+                Outcome::NotExecuted
+            }
+            // A proxy may have forwarded the request.
+            Some(StatusCode::REQUEST_TIMEOUT) => Outcome::Unknown,
+            Some(status) if status.is_client_error() => Outcome::Rejected(status),
+            None if is_unsent => Outcome::NotExecuted,
+            Some(_) | None => Outcome::Unknown,
+        };
+        let text = if let ApiError::Status {
+            url,
+            status,
+            errors: Some(errors),
+            ..
+        } = &error
+        {
+            format!("{url} returned {}: {}", status.as_u16(), errors.join("; "))
+        } else {
+            error.to_string()
+        };
+        let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        Self { outcome, text }
+    }
+}
+
+/// A cluster's API.
+pub(super) struct Site {
+    api: Api,
+    pub(super) address: String,
+}
+
+impl Site {
+    pub(super) fn new(mut api: Api) -> Self {
+        api.without_wrapping();
+        api.without_namespace();
+        api.without_retries();
+        let address = api.address().to_owned();
+        Self { api, address }
+    }
+
+    fn using(&mut self, token: Option<&str>) -> &mut Api {
+        match token {
+            Some(token) => self.api.set_token(token.to_owned().into()),
+            None => self.api.without_token(),
+        }
+        &mut self.api
+    }
+
+    pub(super) fn get(&mut self, token: Option<&str>, path: &str) -> Result<Value, Error> {
+        Ok(self.using(token).get(path)?.unwrap_or_default())
+    }
+
+    pub(super) fn put(&mut self, token: &str, path: &str, body: &Value) -> Result<Value, Error> {
+        let response = self
+            .using(Some(token))
+            .call(Method::PUT, path, Some(body))?;
+        Ok(response.unwrap_or_default())
+    }
+
+    pub(super) fn delete(&mut self, token: &str, path: &str) -> Result<(), Error> {
+        self.using(Some(token)).call(Method::DELETE, path, None)?;
+        Ok(())
+    }
+
+    pub(super) fn list(&mut self, token: &str, path: &str) -> Result<Vec<String>, Error> {
+        let query = [("list".to_owned(), "true".to_owned())];
+        match self.using(Some(token)).ask(Method::GET, path, &query) {
+            Ok(response) => Ok(strings(response.unwrap_or_default().pointer("/data/keys"))),
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(Vec::new()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(super) fn status(&mut self) -> Result<DrStatus, Error> {
+        let response = self.get(None, STATUS).map_err(|mut error| {
+            if error.outcome == Outcome::Rejected(StatusCode::NOT_FOUND) {
+                error.text = format!("{}; {HIDDEN_STATUS}", error.text);
+            }
+            error
+        })?;
+        parse_status(&response).map_err(|why| Error::unknown(format!("{}: {why}", self.address)))
+    }
+}
+
+/// The status in a response from [`STATUS`].
+pub(super) fn parse_status(response: &Value) -> Result<DrStatus, String> {
+    match response.pointer("/data/mode").and_then(Value::as_str) {
+        Some("unknown") => Err("the node is sealed".to_owned()),
+        Some(_) => DrStatus::deserialize(response.get("data").unwrap_or(&Value::Null))
+            .map_err(|error| format!("the response is not a DR status: {error}")),
+        None => Err("the response is not a DR status".to_owned()),
+    }
+}
+
+/// The strings in an array.
+pub(super) fn strings(array: Option<&Value>) -> Vec<String> {
+    let items = array.and_then(Value::as_array).into_iter().flatten();
+    items.filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+/// The string at `pointer`, which a response must have.
+pub(super) fn text<'v>(response: &'v Value, pointer: &str) -> Result<&'v str, Error> {
+    let text = response.pointer(pointer).and_then(Value::as_str);
+    text.ok_or_else(|| Error::unknown(format!("the response has no {pointer}")))
+}
+
+/// Repeats `attempt` until it succeeds, fails with an error that `is_final`, or `timeout` has passed.
+pub(super) fn poll<T>(
+    timeout: Duration,
+    is_final: impl Fn(&Error) -> bool,
+    mut attempt: impl FnMut() -> Result<T, Error>,
+) -> Result<T, Error> {
+    let started = Instant::now();
+    loop {
+        match attempt() {
+            Err(error) if !is_final(&error) && started.elapsed() < timeout => {
+                std::thread::sleep(PAUSE);
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Repeats `attempt` until it succeeds, is rejected, or `timeout` has passed.
+pub(super) fn retry<T>(
+    timeout: Duration,
+    attempt: impl FnMut() -> Result<T, Error>,
+) -> Result<T, Error> {
+    poll(timeout, Error::is_rejected, attempt)
+}

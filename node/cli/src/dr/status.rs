@@ -1,0 +1,167 @@
+//! `operator dr status`.
+
+use clap::Args;
+use http::StatusCode;
+use serde_json::Value;
+use strongroom_core::ports::replication::{DrConnection, DrMode, DrStatus};
+
+use super::site::{HIDDEN_STATUS, STATUS, parse_status};
+use crate::{
+    Context, Failure,
+    options::Run,
+    output::{Format, key_values, plain, table},
+    secret,
+};
+
+const CONTEXT: &str = "Error reading the DR replication status";
+
+const SUMMARY: &[(&str, &str)] = &[
+    ("Mode", "mode"),
+    ("State", "state"),
+    ("Replication Set", "cluster_id"),
+    ("Epoch", "epoch"),
+    ("Seal Protection", "seal_protection"),
+    ("Last WAL", "last_wal"),
+    ("Lag (ms)", "lag_ms"),
+];
+const OF_SECONDARY: &[(&str, &str)] = &[
+    ("Secondary ID", "secondary_id"),
+    ("Last Remote WAL", "last_remote_wal"),
+    ("Promotable", "promotable"),
+    ("Drained", "drained"),
+    ("Superseded", "superseded"),
+    ("Synced Records", "synced_records"),
+];
+const OF_PEER: &[(&str, &str)] = &[
+    ("ID", "node_id"),
+    ("API Address", "api_address"),
+    ("Connection", "connection_status"),
+    ("Last Heartbeat", "last_heartbeat"),
+    ("Last Remote WAL", "last_remote_wal"),
+    ("Lag (ms)", "lag_ms"),
+    ("Seal Protection", "seal_protection"),
+];
+
+/// `operator dr status`.
+#[derive(Args)]
+pub struct Status {}
+
+impl Run for Status {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let mut api = cx.api()?;
+        api.without_token();
+        api.without_wrapping();
+        api.without_namespace();
+        let response = api.get(STATUS).map_err(|error| {
+            if error.status() == Some(StatusCode::NOT_FOUND) {
+                Failure::Remote(format!(
+                    "{CONTEXT}: the server returned 404; {HIDDEN_STATUS}"
+                ))
+            } else {
+                error.during(CONTEXT)
+            }
+        })?;
+        let response = response.unwrap_or_default();
+        let status =
+            parse_status(&response).map_err(|why| Failure::Remote(format!("{CONTEXT}: {why}")))?;
+        let data = response.get("data").unwrap_or(&Value::Null);
+        if cx.format == Format::Table {
+            cx.print(&render(status.mode, data))?;
+        } else {
+            secret::print_structured(cx, data)?;
+        }
+        if status.former_primary_unconfirmed {
+            cx.complain(
+                "Warning: the former primary has not confirmed that it has stopped serving clients.",
+            );
+        }
+        for peer in status.secondaries.iter().filter(|it| it.has_weaker_seal) {
+            cx.complain(&format!(
+                "Warning: the secondary {:?} has a weaker seal than this cluster: its data can be opened without an HSM.",
+                peer.node_id
+            ));
+        }
+        let problems = problems(&status);
+        if problems.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::Remote(format!(
+            "DR replication is not healthy:\n  * {}",
+            problems.join("\n  * ")
+        )))
+    }
+}
+
+fn render(mode: DrMode, data: &Value) -> String {
+    let field = |of: &Value, name: &str| {
+        let text = of.get(name).map(plain).filter(|text| !text.is_empty());
+        text.unwrap_or_else(|| "n/a".to_owned())
+    };
+    let more: &[(&str, &str)] = match mode {
+        DrMode::Disabled => return "DR replication is disabled.\n".to_owned(),
+        DrMode::Primary => &[],
+        DrMode::Secondary => OF_SECONDARY,
+    };
+    let summary = SUMMARY.iter().chain(more);
+    let summary: Vec<_> = summary
+        .map(|(heading, name)| ((*heading).to_owned(), field(data, name)))
+        .collect();
+    let mut header = vec!["Peer".to_owned()];
+    header.extend(OF_PEER.iter().map(|(heading, _)| (*heading).to_owned()));
+    let mut rows = vec![header];
+    for (role, list) in [("primary", "primaries"), ("secondary", "secondaries")] {
+        let peers = data.get(list).and_then(Value::as_array);
+        for peer in peers.into_iter().flatten() {
+            let mut row = vec![role.to_owned()];
+            row.extend(OF_PEER.iter().map(|(_, name)| field(peer, name)));
+            rows.push(row);
+        }
+    }
+    if rows.len() == 1 {
+        return key_values(&summary);
+    }
+    format!("{}\n{}", key_values(&summary), table(&rows))
+}
+
+/// `None`: the secondary can be promoted without `force`.
+pub(super) fn why_not_promotable(secondary: &DrStatus) -> Option<&'static str> {
+    if secondary.superseded {
+        Some("another cluster has been promoted, and the secondary does not have its data yet")
+    } else if !secondary.promotable {
+        Some("the secondary has no complete copy of the data")
+    } else {
+        None
+    }
+}
+
+/// Why replication is not healthy.
+fn problems(status: &DrStatus) -> Vec<String> {
+    let mut problems = Vec::new();
+    match status.mode {
+        DrMode::Disabled => {}
+        DrMode::Primary => {
+            if status.known_secondaries.is_empty() {
+                problems.push("the primary has no activated secondary".to_owned());
+            }
+            for peer in &status.secondaries {
+                if peer.connection_status == DrConnection::Disconnected {
+                    problems.push(format!("the secondary {:?} is disconnected", peer.node_id));
+                }
+            }
+        }
+        DrMode::Secondary => {
+            match status.primaries.first() {
+                None => problems.push("the secondary has no primary".to_owned()),
+                Some(peer) if peer.connection_status != DrConnection::Connected => {
+                    problems.push("the primary is disconnected".to_owned());
+                }
+                Some(_) => {}
+            }
+            problems.extend(why_not_promotable(status).map(str::to_owned));
+        }
+    }
+    if !status.last_error.is_empty() {
+        problems.push(status.last_error.clone());
+    }
+    problems
+}

@@ -1,0 +1,137 @@
+//! The steps of a switchover. Each is repeated through leader changes, and judged by the status that it leads to.
+//!
+//! Invariant: no promotion is forced.
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use serde_json::{Value, json};
+use strongroom_core::ports::replication::{DrMode, DrState, DrStatus};
+
+use super::site::{self, ELECTION, Error, Outcome, Site, poll, retry, strings, text};
+
+/// Why the mode of a cluster was not seen to change.
+pub(super) struct Unchanged {
+    pub(super) error: Error,
+    /// No attempt can have taken effect, and the cluster reports its previous mode.
+    pub(super) is_certain: bool,
+}
+
+/// Sends a demotion or promotion until the cluster is in `mode`. Returns the server's warnings.
+pub(super) fn change_mode(
+    cluster: &mut Site,
+    token: &str,
+    (path, body): (&str, &Value),
+    mode: DrMode,
+    timeout: Duration,
+) -> Result<Vec<String>, Unchanged> {
+    let mut may_have_changed = false;
+    let response = retry(timeout, || {
+        if may_have_changed && cluster.status().is_ok_and(|status| status.mode == mode) {
+            return Ok(Value::Null);
+        }
+        let response = cluster.put(token, path, body);
+        may_have_changed |= matches!(&response, Err(error) if error.outcome == Outcome::Unknown);
+        response
+    });
+    let error = match response {
+        Ok(response) => return Ok(strings(response.get("warnings"))),
+        Err(error) => error,
+    };
+    let status = retry(ELECTION, || {
+        let status = cluster.status()?;
+        // A repeated request is rejected if the first one took effect, which a follower may report late.
+        if may_have_changed && status.mode != mode {
+            return Err(Error::unknown("the mode has not changed".to_owned()));
+        }
+        Ok(status)
+    });
+    match status {
+        Ok(status) if status.mode == mode => Ok(Vec::new()),
+        status => Err(Unchanged {
+            error,
+            is_certain: status.is_ok(),
+        }),
+    }
+}
+
+/// Waits until the secondary has every write of the demoted primary, or has been promoted.
+pub(super) fn drain(
+    (old, new): (&mut Site, &mut Site),
+    timeout: Duration,
+    interrupted: &AtomicBool,
+) -> Result<(), Error> {
+    let is_interrupted = |_: &Error| interrupted.load(Ordering::Relaxed);
+    poll(timeout, is_interrupted, || {
+        let (demoted, secondary) = (old.status()?, new.status()?);
+        let is_drained = demoted.mode == DrMode::Secondary
+            && secondary.drained
+            && secondary.last_remote_wal == demoted.last_wal;
+        if is_drained || secondary.mode == DrMode::Primary {
+            return Ok(());
+        }
+        Err(Error::unknown(format!(
+            "it has the log through index {} of {}; {}",
+            secondary.last_remote_wal,
+            demoted.last_wal,
+            describe(&secondary)
+        )))
+    })
+}
+
+/// Makes `old` a secondary of the primary `new`. The whole sequence can be repeated.
+pub(super) fn attach(
+    (old, new): (&mut Site, &mut Site),
+    (operator, caller): (&str, &str),
+    allow_without_hsm: bool,
+    timeout: Duration,
+) -> Result<(), Error> {
+    poll(timeout, Error::is_denied, || {
+        // No other cluster has this ID, so an existing entry is from an earlier attempt.
+        let seal_status = old.get(None, site::SEAL_STATUS)?;
+        let cluster_id = text(&seal_status, "/cluster_id")?;
+        let id = format!("cluster-{}", cluster_id.get(..8).unwrap_or(cluster_id));
+        let key = old.put(operator, site::PUBLIC_KEY, &json!({}))?;
+        let primary = new.status()?;
+        if primary.mode != DrMode::Primary {
+            let why = format!("{} is not the primary", new.address);
+            return Err(Error::unknown(why));
+        }
+        if primary.secondaries.iter().any(|peer| peer.node_id == id) {
+            new.put(caller, site::REVOKE_SECONDARY, &json!({ "id": id }))?;
+        }
+        let request = json!({
+            "id": id,
+            "ttl": "5m",
+            "secondary_public_key": text(&key, "/data/secondary_public_key")?,
+            "allow_without_hsm": allow_without_hsm,
+        });
+        let issued = new.put(caller, site::SECONDARY_TOKEN, &request)?;
+        let request = json!({ "token": text(&issued, "/data/token")? });
+        old.put(operator, site::UPDATE_PRIMARY, &request).map(drop)
+    })
+}
+
+/// Waits until `secondary` receives the changes of `primary`.
+pub(super) fn stream(
+    (primary, secondary): (&mut Site, &mut Site),
+    timeout: Duration,
+) -> Result<(), Error> {
+    retry(timeout, || {
+        let (epoch, status) = (primary.status()?.epoch, secondary.status()?);
+        if status.state == DrState::StreamWals && status.promotable && status.epoch == epoch {
+            return Ok(());
+        }
+        Err(Error::unknown(describe(&status)))
+    })
+}
+
+fn describe(status: &DrStatus) -> String {
+    let state = json!(status.state);
+    match status.last_error.as_str() {
+        "" => format!("its state is {state}"),
+        error => format!("its state is {state}: {error}"),
+    }
+}

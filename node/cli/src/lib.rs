@@ -1,0 +1,58 @@
+//! Internal: the commands that only call a server, and what all commands share. `node/bin` has the command table.
+//!
+//! Output is what users of Vault's and OpenBao's tools know; it was compared with the real one.
+#![cfg_attr(
+    test,
+    allow(
+        clippy::unwrap_used,
+        clippy::expect_used,
+        clippy::indexing_slicing,
+        clippy::panic
+    )
+)]
+
+pub mod about;
+pub mod api;
+pub mod audit;
+pub mod auth;
+mod autopilot;
+mod context;
+mod data;
+pub mod debug;
+pub mod dr;
+pub mod generate_root;
+mod hcl;
+pub mod init;
+pub mod kv;
+pub mod leases;
+pub mod logical;
+pub mod login;
+pub mod migrate;
+pub mod monitor;
+mod mounts;
+pub mod namespaces;
+mod oidc;
+pub mod operator;
+pub mod options;
+pub mod output;
+mod pgp;
+mod point_in_time;
+pub mod policy;
+pub mod progress;
+pub mod raft;
+pub mod rekey;
+pub mod replace;
+mod seal_keys;
+mod seal_report;
+pub mod secret;
+pub mod secrets;
+pub mod snapshot;
+pub mod status;
+pub mod token;
+pub mod tokens;
+pub mod unseal;
+pub mod upgrade;
+mod verify;
+pub mod words;
+
+pub use self::context::{Context, Failure};

@@ -1,0 +1,100 @@
+//! Refuses a restore to a time that a wrong clock has made ambiguous.
+//!
+//! Times in a backup never decrease. After a clock was ahead, changes keep its time until that is reached, so a restore to a
+//! time in between would omit changes that were made before it.
+
+use strongroom_backup::chain::names::is_ahead;
+use strongroom_base::clock::rfc3339;
+
+/// How far a destination's clock may be behind the cluster's.
+const MAX_STORAGE_SKEW_MS: u64 = 60_000;
+
+/// A base snapshot or a change file. Times are milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct DatedFile {
+    /// The time of its last change, from its name.
+    pub(super) recorded_ms: u64,
+    /// The log index of that change.
+    pub(super) index: u64,
+    /// When the destination stored it.
+    pub(super) stored_ms: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "a clock was wrong: the change at index {} is dated {}, but it may have been made before the requested time. \
+     Give -until a log index instead; the times are correct through index {last_correct}",
+    .file.index,
+    rfc3339(.file.recorded_ms)
+)]
+pub(super) struct MisdatedError {
+    file: DatedFile,
+    last_correct: u64,
+}
+
+/// `files`: those of the timeline to restore.
+pub(super) fn check(
+    mut files: Vec<DatedFile>,
+    until_ms: u64,
+    now_ms: u64,
+) -> Result<(), MisdatedError> {
+    files.sort();
+    let (earlier, later) =
+        files.split_at(files.partition_point(|file| file.recorded_ms <= until_ms));
+    let in_the_future = later
+        .first()
+        .filter(|next| is_ahead(next.recorded_ms, now_ms));
+    // When the clock has reached that time, this remains: a file repeats a time that had not come when it was stored.
+    let oldest_ms = files.first().map_or(0, |file| file.recorded_ms);
+    let stored_early = || {
+        let mut pairs = later.iter().zip(later.iter().skip(1));
+        pairs.find_map(|(before, file)| {
+            let is_misdated = file.recorded_ms == before.recorded_ms
+                && (oldest_ms..=until_ms).contains(&file.stored_ms)
+                && file.recorded_ms > file.stored_ms.saturating_add(MAX_STORAGE_SKEW_MS);
+            is_misdated.then_some(file)
+        })
+    };
+    match in_the_future.or_else(stored_early) {
+        Some(file) => Err(MisdatedError {
+            file: *file,
+            last_correct: earlier.last().map_or(0, |file| file.index),
+        }),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_times_after_a_clock_was_ahead_are_refused() {
+        // In minutes: recorded, stored. At minute 3, the clock was briefly at minute 50.
+        let stepped = [(1, 1), (2, 2), (50, 3), (50, 4), (50, 20), (51, 51)];
+        let idle = [(1, 1), (2, 2), (50, 50)];
+        let slow_storage = [(10, 5), (20, 15), (30, 25)];
+        let without_dates = [(1, 0), (50, 0), (50, 0)];
+        for (times, until, now, is_allowed) in [
+            (&stepped[..5], 1, 30, true),
+            (&stepped[..5], 2, 30, false),
+            (&stepped[..5], 10, 30, false),
+            (&stepped[..], 10, 99, false),
+            (&stepped[..], 1, 99, true),
+            (&stepped[..], 50, 99, true),
+            (&idle[..], 10, 50, true),
+            (&slow_storage[..], 16, 99, true),
+            (&without_dates[..], 10, 99, true),
+        ] {
+            let files = (1..)
+                .zip(times)
+                .map(|(index, (recorded, stored))| DatedFile {
+                    recorded_ms: recorded * 60_000,
+                    index,
+                    stored_ms: stored * 60_000,
+                });
+            let checked = check(files.collect(), until * 60_000, now * 60_000);
+            assert_eq!(checked.is_ok(), is_allowed, "{times:?} {until} {now}");
+        }
+    }
+}

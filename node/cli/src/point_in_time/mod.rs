@@ -1,0 +1,232 @@
+//! `operator raft snapshot restore -from`: lists a continuous backup, selects files and uploads them. Needs no key.
+
+mod misdated;
+mod orphans;
+mod select;
+mod source;
+mod upload;
+
+use std::{
+    collections::HashMap,
+    io,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use clap::Args;
+use serde_json::{Value, json};
+use strongroom_backup::{
+    chain::{bundle::Until, names::Base},
+    destination::{Client, Listed},
+};
+use strongroom_base::{
+    clock::{self, rfc3339},
+    errors::chain,
+};
+use strongroom_core::destination::Destination;
+
+use self::{misdated::DatedFile, select::Chain, upload::Upload};
+use super::{
+    Context, Failure,
+    api::{self, ApiError},
+};
+use crate::progress::Progress;
+
+// The flags that select a point in a continuous backup. A doc comment would become the command's help.
+#[derive(Args)]
+pub(super) struct PointInTime {
+    /// Restore from a continuous backup: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or azure://CONTAINER/PREFIX.
+    #[arg(long, value_name = "DIR|URL", conflicts_with = "file")]
+    pub(super) from: Option<String>,
+    /// The last change to restore: an RFC 3339 time or a log index. The default is the end of the backup.
+    #[arg(long, value_name = "TIME|INDEX", value_parser = until, conflicts_with = "file")]
+    until: Option<Until>,
+    /// A field of the backup's destination, such as aws_s3_endpoint. @FILE reads the value from a file. Can be repeated.
+    #[arg(long, value_name = "FIELD=VALUE", conflicts_with = "file")]
+    from_option: Vec<String>,
+    /// The cluster whose backup is used, if the destination has several.
+    #[arg(long, value_name = "ID", conflicts_with = "file")]
+    cluster_id: Option<String>,
+    /// The timeline to use, if several contain the point.
+    #[arg(long, value_name = "ID", conflicts_with = "file")]
+    timeline: Option<String>,
+    /// List the backup's chains and their restorable ranges, and restore nothing. No server is required.
+    #[arg(long, conflicts_with_all = ["file", "until", "verify_only"])]
+    pub(super) list: bool,
+}
+
+fn until(text: &str) -> Result<Until, String> {
+    if let Ok(index) = text.parse() {
+        return Ok(Until::Index(index));
+    }
+    let time = text.parse::<jiff::Timestamp>().ok();
+    let ms = time.and_then(|time| u64::try_from(time.as_millisecond()).ok());
+    ms.map(Until::TimeMs).ok_or_else(|| {
+        "expected a log index, or an RFC 3339 time such as 2026-01-31T14:05:00Z".to_owned()
+    })
+}
+
+/// IDs may be given as UUIDs, as `status` shows them.
+fn is_wanted(wanted: Option<&str>, id: &str) -> bool {
+    wanted.is_none_or(|wanted| wanted.replace('-', "").eq_ignore_ascii_case(id))
+}
+
+fn failed(why: &str) -> Failure {
+    Failure::Local(format!("Error reading the backup: {why}"))
+}
+
+/// What a destination holds.
+struct Listing {
+    from: Destination,
+    /// Oldest first.
+    chains: Vec<Chain>,
+    /// By name.
+    files: HashMap<String, Listed>,
+}
+
+impl Listing {
+    fn dated_files(&self, timeline: &str) -> Vec<DatedFile> {
+        let dated = |name: String, index, recorded_ms| DatedFile {
+            recorded_ms,
+            index,
+            stored_ms: self.files.get(&name).map_or(0, |file| file.modified_ms),
+        };
+        let mut found = Vec::new();
+        for Chain { base, links, .. } in &self.chains {
+            if base.timeline == timeline {
+                found.push(dated(base.name(), base.index, base.time_ms));
+                let links = links.iter();
+                found.extend(
+                    links.map(|link| dated(base.name_of(link), link.through, link.last_ms)),
+                );
+            }
+        }
+        found
+    }
+}
+
+impl PointInTime {
+    fn includes(&self, base: &Base) -> bool {
+        is_wanted(self.cluster_id.as_deref(), &base.cluster)
+            && is_wanted(self.timeline.as_deref(), &base.timeline)
+    }
+
+    fn read(&self) -> Result<Listing, Failure> {
+        let from = self.from.as_deref().unwrap_or_default();
+        let from = source::destination(from, &self.from_option).map_err(|why| failed(&why))?;
+        let listing = api::runtime()?.block_on(Box::pin(self.read_names(from)));
+        let listing = listing.map_err(|error| failed(&chain(&error)))?;
+        if !listing.chains.iter().any(|chain| chain.has_base) {
+            let is_narrowed = self.cluster_id.is_some() || self.timeline.is_some();
+            let note = if is_narrowed {
+                " for that -cluster-id or -timeline"
+            } else {
+                ""
+            };
+            return Err(failed(&format!(
+                "{} has no base snapshot{note}",
+                listing.from.url("")
+            )));
+        }
+        Ok(listing)
+    }
+
+    async fn read_names(&self, from: Destination) -> io::Result<Listing> {
+        let client = Box::pin(Client::open(&from, None)).await?;
+        let (mut chains, mut listed) = (Box::pin(orphans::find(&client)).await?, HashMap::new());
+        chains.retain(|chain| self.includes(&chain.base));
+        for file in Box::pin(client.list("backup-base-")).await? {
+            let base = Base::parse(&file.name).filter(|base| self.includes(base));
+            let Some(base) = base else { continue };
+            let prefix = base.changes_prefix();
+            let files = Box::pin(client.list(&prefix)).await?;
+            let links = files
+                .iter()
+                .filter_map(|file| base.parse_link(&file.name))
+                .collect();
+            chains.push(Chain::new(base, links));
+            listed.insert(file.name.clone(), file);
+            listed.extend(files.into_iter().map(|file| (file.name.clone(), file)));
+        }
+        chains.sort_by(|a, b| a.base.cmp(&b.base));
+        Ok(Listing {
+            from,
+            chains,
+            files: listed,
+        })
+    }
+
+    /// An object for each chain.
+    pub(super) fn chains(&self) -> Result<Value, Failure> {
+        let shown = |chain: &Chain| {
+            json!({
+                "cluster_id": chain.base.cluster,
+                "timeline": chain.base.timeline,
+                "chain": chain.base.chain(),
+                "from_index": chain.base.index,
+                "from_time": rfc3339(chain.base.time_ms),
+                "until_index": chain.has_base.then(|| chain.end_index()),
+                "until_time": chain.has_base.then(|| rfc3339(chain.end_ms())),
+                "gap": chain.has_gap(),
+            })
+        };
+        let listing = self.read()?;
+        Ok(Value::Array(listing.chains.iter().map(shown).collect()))
+    }
+
+    /// Uploads the files for the point to `target`. The inner error is the request's.
+    pub(super) fn upload(
+        &self,
+        cx: &mut Context<'_>,
+        target: &str,
+    ) -> Result<Result<http::Response<Bytes>, ApiError>, Failure> {
+        let mut api = cx.api()?;
+        if api.only_show {
+            let why = "-from cannot be used with -output-curl-string or -output-policy";
+            return Err(Failure::Local(why.to_owned()));
+        }
+        let (listing, until) = (self.read()?, self.until.unwrap_or(Until::End));
+        let (base, links) = select::select(&listing.chains, until)
+            .map_err(|why| failed(&format!("{why}. Use -list to see the chains.")))?;
+        if let Until::TimeMs(ms) = until {
+            misdated::check(listing.dated_files(&base.timeline), ms, clock::now_ms())
+                .map_err(|error| failed(&format!("{error}. Nothing was changed.")))?;
+        }
+        cx.complain(&format!(
+            "Using the base snapshot of {} on timeline {}. Change files: {}",
+            rfc3339(base.time_ms),
+            base.timeline,
+            links.len()
+        ));
+        let mut files = vec![(base.name(), base.sha256.clone())];
+        files.extend(
+            links
+                .iter()
+                .map(|link| (base.name_of(link), link.own.clone())),
+        );
+        let total: u64 = files
+            .iter()
+            .filter_map(|(name, _)| listing.files.get(name))
+            .map(|file| file.size)
+            .sum();
+        let upload = Arc::new(Upload {
+            from: listing.from,
+            until,
+            files,
+            sent_bytes: AtomicU64::new(0),
+            failure: OnceLock::new(),
+        });
+        let mut progress = Progress::new(&mut *cx.err);
+        let response = api.upload_stream(target, &|| Arc::clone(&upload).start(), &mut || {
+            let sent = upload.sent_bytes.load(Ordering::Relaxed);
+            progress.show("Uploading the backup", sent, total);
+        });
+        match upload.failure.get() {
+            Some(why) => Err(failed(&format!("{why}. Nothing was changed."))),
+            None => Ok(response),
+        }
+    }
+}

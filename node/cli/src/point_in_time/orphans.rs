@@ -1,0 +1,117 @@
+//! Finds change files whose base is missing. They cannot be restored, but show that the backup went further.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+};
+
+use bytes::Bytes;
+use futures_util::TryStreamExt as _;
+use strongroom_backup::{
+    chain::{
+        file::{ChangeFile, MAX_FILE},
+        names::{Base, Link},
+    },
+    destination::{Client, Listed},
+};
+
+use super::select::Chain;
+
+async fn bases(client: &Client) -> io::Result<Vec<Base>> {
+    let files = Box::pin(client.list("backup-base-")).await?;
+    Ok(files
+        .iter()
+        .filter_map(|file| Base::parse(&file.name))
+        .collect())
+}
+
+/// Prefixes that match exactly the change files of the cluster's chains after `base`.
+fn later_prefixes(base: &Base) -> Vec<String> {
+    let (mut start, mut prefixes) = (base.all_changes_prefix(), Vec::new());
+    for digit in format!("{:013}", base.time_ms).chars() {
+        for higher in (digit..='9').skip(1) {
+            prefixes.push(format!("{start}{higher}"));
+        }
+        start.push(digit);
+    }
+    prefixes
+}
+
+/// All change files, or if they are too many for one listing, those after each cluster's newest base.
+async fn change_files(client: &Client) -> io::Result<Vec<Listed>> {
+    match Box::pin(client.list("backup-changes-")).await {
+        Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => {}
+        listed => return listed,
+    }
+    let mut all = bases(client).await?;
+    all.sort();
+    let (mut clusters, mut files) = (BTreeSet::new(), Vec::new());
+    while let Some(base) = all.pop() {
+        if clusters.insert(base.cluster.clone()) {
+            for prefix in later_prefixes(&base) {
+                files.extend(Box::pin(client.list(&prefix)).await?);
+            }
+        }
+    }
+    Ok(files)
+}
+
+/// The timeline in a change file's header.
+async fn timeline(client: &Client, name: &str) -> io::Result<String> {
+    let (mut content, mut bytes) = (Box::pin(client.read(name)).await?, Vec::new());
+    while bytes.len() <= MAX_FILE {
+        let Some(piece) = content.try_next().await? else {
+            break;
+        };
+        bytes.extend_from_slice(&piece);
+    }
+    Ok(ChangeFile::parse(&Bytes::from(bytes))?.header.timeline)
+}
+
+/// The chains that have change files and no base.
+pub(super) async fn find(client: &Client) -> io::Result<Vec<Chain>> {
+    let mut found: BTreeMap<Base, Vec<Link>> = BTreeMap::new();
+    for file in change_files(client).await? {
+        if let Some((base, link)) = Base::parse_change(&file.name) {
+            found.entry(base).or_default().push(link);
+        }
+    }
+    // After the change files, so that a chain that starts in between is no orphan.
+    let whole = bases(client).await?;
+    let whole: BTreeSet<String> = whole.iter().map(Base::changes_prefix).collect();
+    let mut chains = Vec::new();
+    for (mut base, links) in found {
+        if !whole.contains(&base.changes_prefix())
+            && let Some(first) = links.iter().min()
+        {
+            // An unreadable leftover must not prevent the restore of other chains.
+            let read = timeline(client, &base.name_of(first)).await;
+            base.timeline = read.unwrap_or_else(|_| "unknown".to_owned());
+            base.index = first.after;
+            chains.push(Chain::without_base(base, links));
+        }
+    }
+    Ok(chains)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_prefixes_match_only_later_chains() {
+        let base = |time_ms: u64| Base {
+            time_ms,
+            cluster: "1".repeat(32),
+            timeline: String::new(),
+            index: 0,
+            sha256: "0".repeat(64),
+        };
+        let prefixes = later_prefixes(&base(1095));
+        for time_ms in 0..2100 {
+            let name = base(time_ms).changes_prefix();
+            let matching = prefixes.iter().filter(|one| name.starts_with(one.as_str()));
+            assert_eq!(matching.count(), usize::from(time_ms > 1095), "{time_ms}");
+        }
+    }
+}

@@ -1,0 +1,516 @@
+//! `operator raft snapshot save|restore|inspect`.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, Write as _},
+    os::unix::fs::{FileTypeExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use strongroom_backup::snapshot::{
+    archive::{self, ArchiveError, Whole},
+    needs::{Collector, SnapshotNeeds},
+};
+use strongroom_base::errors::chain;
+use strongroom_seal::inspect::{KeyName, describe_key};
+
+use super::{
+    Context, Failure,
+    api::ApiError,
+    options::{OnServer, Run, WithFormat},
+    output::{Format, columns, plain},
+    point_in_time::PointInTime,
+    secret,
+};
+
+const SAVE: &str = "sys/storage/raft/snapshot";
+const FORCE: &str = "sys/storage/raft/snapshot-force";
+const VERIFY: &str = "sys/storage/raft/snapshot-verify";
+
+/// `operator raft snapshot …`.
+#[derive(Subcommand)]
+pub enum Snapshot {
+    /// Verify a snapshot file and print its metadata.
+    ///
+    /// Shows the snapshot's index, its cluster, and the seal keys that it requires. No server is required, and nothing is decrypted.
+    #[command(after_help = "Example:\n  $ strongroom operator raft snapshot inspect cluster.snap")]
+    Inspect(WithFormat<Inspect>),
+    /// Restore a snapshot, replacing all data in the cluster.
+    ///
+    /// Secrets, mounts and tokens are replaced; membership, addresses and the cluster ID are kept. On an uninitialized server, the command
+    /// creates a new cluster. Every node must first prove that it can use the seal keys that the snapshot requires.
+    #[command(
+        after_help = "Example:\n  $ strongroom operator raft snapshot restore -verify-only cluster.snap\n  $ strongroom operator raft snapshot restore cluster.snap\n  $ strongroom operator raft snapshot restore -from=/var/backups/strongroom -until=2026-01-31T14:05:00Z"
+    )]
+    Restore(OnServer<WithFormat<Restore>>),
+    /// Save a snapshot of the cluster's data to a file.
+    ///
+    /// Any node accepts the command. The data stays encrypted, and restoring it requires the cluster's seal key.
+    #[command(after_help = "Example:\n  $ strongroom operator raft snapshot save cluster.snap")]
+    Save(OnServer<WithFormat<Save>>),
+}
+
+impl Run for Snapshot {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        match self {
+            Self::Inspect(command) => command.run(cx),
+            Self::Restore(command) => command.run(cx),
+            Self::Save(command) => command.run(cx),
+        }
+    }
+}
+
+/// `operator raft snapshot save`.
+#[derive(Args)]
+pub struct Save {
+    /// Save this node's local data, without a leader or quorum. Recent writes may be missing.
+    #[arg(long)]
+    stale: bool,
+    /// Snapshot file.
+    file: PathBuf,
+}
+
+impl Run for Save {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let mut api = cx.api()?;
+        if self.stale {
+            api.allow_stale();
+        }
+        let failed = |what: String| Failure::Remote(format!("Error taking the snapshot: {what}"));
+        if api.only_show {
+            // Says so without opening anything.
+            return match api.get(SAVE) {
+                Ok(_) => Ok(()),
+                Err(error) => Err(error.during("")),
+            };
+        }
+        let mut target = Target::open(&self.file).map_err(|error| failed(error.to_string()))?;
+        api.download(SAVE, &mut target.file)
+            .map_err(|error| error.during("Error taking the snapshot"))?;
+        target.keep().map_err(failed)
+    }
+}
+
+/// The file to write: aside until it is whole, if it is a file at all.
+pub struct Target {
+    pub file: File,
+    aside: Option<PathBuf>,
+    path: PathBuf,
+}
+
+impl Target {
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let is_special = fs::metadata(path).is_ok_and(|found| {
+            let kind = found.file_type();
+            kind.is_char_device() || kind.is_fifo() || kind.is_socket()
+        });
+        let mut options = OpenOptions::new();
+        options.read(!is_special).write(true).mode(0o600);
+        if is_special {
+            return Ok(Self {
+                file: options.open(path)?,
+                aside: None,
+                path: path.to_owned(),
+            });
+        }
+        let mut name = path
+            .file_name()
+            .ok_or_else(|| io::Error::other(format!("{} is not a file", path.display())))?
+            .to_owned();
+        name.push(".part");
+        let aside = path.with_file_name(name);
+        Ok(Self {
+            file: options.create(true).truncate(true).open(&aside)?,
+            aside: Some(aside),
+            path: path.to_owned(),
+        })
+    }
+
+    /// Verifies what was written and gives it its name.
+    pub fn keep(mut self) -> Result<(), String> {
+        self.file.flush().map_err(|error| error.to_string())?;
+        let Some(aside) = self.aside.clone() else {
+            return Ok(());
+        };
+        let written = File::open(&aside).map_err(|error| error.to_string())?;
+        archive::read(written, |_, _| Ok(())).map_err(|error| {
+            format!(
+                "incomplete snapshot, the file was discarded: {}",
+                chain(&error)
+            )
+        })?;
+        let kept = self
+            .file
+            .sync_all()
+            .and_then(|()| fs::rename(&aside, &self.path));
+        kept.map_err(|error| error.to_string())?;
+        self.aside = None;
+        let parent = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
+        File::open(parent.unwrap_or(Path::new(".")))
+            .and_then(|dir| dir.sync_all())
+            .map_err(|error| error.to_string())
+    }
+}
+
+impl Drop for Target {
+    fn drop(&mut self) {
+        if let Some(aside) = &self.aside {
+            // A half of a snapshot is of no use; if it stays, its name says what it is.
+            let _ = fs::remove_file(aside);
+        }
+    }
+}
+
+/// `operator raft snapshot restore`.
+#[derive(Args)]
+pub struct Restore {
+    /// Restore even if the snapshot's checksums were not sealed with this cluster's key, or a member cannot provide its proof.
+    ///
+    /// The restore is still rejected if a node reports that it cannot use a required key.
+    #[arg(long)]
+    force: bool,
+    /// Run all checks of a restore, show the needed keys and each node's result, and change nothing.
+    #[arg(long)]
+    verify_only: bool,
+    /// Restore even if the seal key of some values is lost; those values stay unreadable. Requires an uninitialized node.
+    #[arg(long)]
+    allow_data_loss: bool,
+    #[command(flatten)]
+    point: PointInTime,
+    /// Snapshot file. Required without -from.
+    #[arg(required_unless_present = "from")]
+    file: Option<PathBuf>,
+}
+
+impl Run for Restore {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        match &self.file {
+            Some(file) => {
+                File::open(file).map_err(|error| {
+                    Failure::Remote(format!("Error opening source file: {error}"))
+                })?;
+            }
+            None if self.point.from.is_none() => {
+                return Err(Failure::Local(
+                    "A snapshot file or -from is required.".to_owned(),
+                ));
+            }
+            None if self.point.list => return self.list(cx),
+            None => {}
+        }
+        if self.verify_only {
+            return self.verify(cx);
+        }
+        let path = if self.force { FORCE } else { SAVE };
+        let query = if self.allow_data_loss {
+            "?allow_data_loss=true"
+        } else {
+            ""
+        };
+        let response = self.upload(cx, &format!("{path}{query}"))?;
+        let response = response.map_err(|error| error.during("Error installing the snapshot"))?;
+        let warnings = response
+            .headers()
+            .get_all(strongroom_core::restore::WARNING_HEADER)
+            .iter();
+        let warnings: Vec<_> = warnings
+            .map(|text| String::from_utf8_lossy(text.as_bytes()))
+            .collect();
+        secret::print_warnings(cx, &serde_json::json!({ "warnings": warnings }));
+        if self.file.is_some() {
+            return Ok(());
+        }
+        let report: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        if cx.format != Format::Table {
+            return secret::print(cx, &report);
+        }
+        secret::print_warnings(cx, &report);
+        cx.print(&format!(
+            "{}Success! The backup was restored.\n",
+            point_table(&report)
+        ))
+    }
+}
+
+impl Restore {
+    /// The inner error is the request's.
+    fn upload(
+        &self,
+        cx: &mut Context<'_>,
+        target: &str,
+    ) -> Result<Result<http::Response<Bytes>, ApiError>, Failure> {
+        match &self.file {
+            Some(file) => Ok(cx.api()?.upload(target, file)),
+            None => self.point.upload(cx, target),
+        }
+    }
+
+    fn list(&self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let chains = self.point.chains()?;
+        if cx.format != Format::Table {
+            return secret::print_structured(cx, &chains);
+        }
+        let fields = [
+            ("Cluster ID", "cluster_id"),
+            ("Timeline", "timeline"),
+            ("From Index", "from_index"),
+            ("From Time", "from_time"),
+            ("Until Index", "until_index"),
+            ("Until Time", "until_time"),
+            ("Gap", "gap"),
+        ];
+        cx.print(&table(&chains, &fields))
+    }
+
+    fn verify(&self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        const FAILED: &str = "Error verifying the snapshot";
+        let target = format!(
+            "{VERIFY}?force={}&allow_data_loss={}",
+            self.force, self.allow_data_loss
+        );
+        let response = self.upload(cx, &target)?;
+        let response = response.map_err(|error| {
+            // Version 0.1.0 takes the file for the JSON body of an unknown endpoint.
+            if error.to_string().contains("JSON input") {
+                return error.during(
+                    "The node or its leader runs version 0.1.0, which cannot verify snapshots",
+                );
+            }
+            error.during(FAILED)
+        })?;
+        let response: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        let Some(nodes) = response.pointer("/data/nodes") else {
+            let why = format!("{FAILED}: the server's response is not a report");
+            return Err(Failure::Remote(why));
+        };
+        if cx.format != Format::Table {
+            return secret::print(cx, &response);
+        }
+        secret::print_warnings(cx, &response);
+        let keys = key_table(response.pointer("/data/keys").unwrap_or(&Value::Null));
+        let nodes = table(nodes, &[("Node", "node_id"), ("Status", "status")]);
+        let point = point_table(&response);
+        cx.print(&format!(
+            "{keys}\n{nodes}\n{point}Success! The snapshot can be restored. Nothing was changed.\n"
+        ))
+    }
+}
+
+/// The point that a restore reaches; empty for an ordinary snapshot.
+fn point_table(report: &Value) -> String {
+    let Some(point) = report.pointer("/data/point_in_time") else {
+        return String::new();
+    };
+    let fields = [
+        ("Index", "index"),
+        ("Time", "time"),
+        ("Changes", "changes"),
+        ("Files", "files"),
+    ];
+    format!("{}\n", table(&json!([point]), &fields))
+}
+
+fn key_table(keys: &Value) -> String {
+    let fields = [
+        ("Needed Key", "label"),
+        ("ID", "id"),
+        ("HMAC Key", "hmac_label"),
+        ("Seal", "seal"),
+        ("Version", "version"),
+        ("Values", "values"),
+        ("Only By This Key", "exclusive_values"),
+    ];
+    table(keys, &fields)
+}
+
+/// A row for each object in `items`, and a column for each title and field name.
+fn table(items: &Value, fields: &[(&str, &str)]) -> String {
+    let line = |cell: &dyn Fn(&str, &str) -> String| {
+        let cells = fields.iter().map(|(title, name)| cell(title, name));
+        let mut cells: Vec<String> = cells.collect();
+        cells
+            .iter_mut()
+            .take(1)
+            .for_each(|first| first.insert(0, ' '));
+        cells
+    };
+    let mut rows = vec![
+        line(&|title, _| title.to_owned()),
+        line(&|_, _| "----".to_owned()),
+    ];
+    for item in items.as_array().into_iter().flatten() {
+        rows.push(line(&|_, name| {
+            let value = item
+                .get(name)
+                .filter(|value| !value.is_null() && *value != "");
+            value.map_or_else(|| "n/a".to_owned(), plain)
+        }));
+    }
+    columns(&rows)
+}
+
+/// `operator raft snapshot inspect`.
+#[derive(Args)]
+pub struct Inspect {
+    /// Snapshot file.
+    file: PathBuf,
+}
+
+impl Run for Inspect {
+    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let failed = |error: &dyn std::error::Error| {
+            Failure::Local(format!("Failed to read snapshot: {}", chain(error)))
+        };
+        let file = File::open(&self.file).map_err(|error| failed(&error))?;
+        let mut collector = Collector::new();
+        let (whole, kinds) = count(file, &mut collector).map_err(|error| failed(&error))?;
+        // The rest can be shown of a newer version's snapshot, too.
+        let needs = collector.finish();
+        let keys = json!(needs.as_ref().ok().map(SnapshotNeeds::report));
+        match needs.map(|found| found.needs.without_key(&found.config)) {
+            Ok(0) => {}
+            Ok(values) => cx.complain(&format!(
+                "WARNING! No recorded seal key decrypts {values} of the values; they may require a break-glass key."
+            )),
+            Err(why) => cx.complain(&format!("WARNING! The needed keys are unknown: {why}")),
+        }
+        if cx.format != Format::Table {
+            return secret::print_structured(cx, &as_json(&whole, &kinds, &keys));
+        }
+        let text = as_text(&whole, &kinds, &keys);
+        cx.print(&format!("{text}\n{}", key_table(&keys)))
+    }
+}
+
+/// Keys of one kind, and their bytes in the file.
+#[derive(Default)]
+struct Kind {
+    name: &'static str,
+    count: u64,
+    size: u64,
+}
+
+fn count(file: File, needs: &mut Collector) -> Result<(Whole, Vec<Kind>), ArchiveError> {
+    let kind = |name| Kind {
+        name,
+        ..Kind::default()
+    };
+    let mut encrypted = kind("(encrypted names)");
+    let mut core = kind("core");
+    let whole = archive::read(file, |_, row| {
+        needs.add(&row.key, &row.value);
+        let kind = match describe_key(&row.key) {
+            KeyName::Core(_) => &mut core,
+            KeyName::Encrypted(_) | KeyName::Unknown => &mut encrypted,
+        };
+        kind.count += 1;
+        kind.size += (row.key.len() + row.value.len()) as u64;
+        Ok(())
+    })?;
+    Ok((whole, vec![encrypted, core]))
+}
+
+fn as_json(whole: &Whole, kinds: &[Kind], keys: &Value) -> Value {
+    let meta = &whole.meta;
+    let stats: Vec<Value> = kinds
+        .iter()
+        .map(|kind| json!({ "Name": kind.name, "Count": kind.count, "Size": kind.size }))
+        .collect();
+    json!({
+        "Meta": {
+            "ID": meta.id,
+            "Size": meta.size,
+            "Index": meta.index,
+            "Term": meta.term,
+            "Version": meta.version,
+        },
+        "StatsKV": stats,
+        "TotalCountKV": kinds.iter().map(|kind| kind.count).sum::<u64>(),
+        "TotalSizeKV": kinds.iter().map(|kind| kind.size).sum::<u64>(),
+        "Strongroom": meta.strongroom,
+        "NeededKeys": keys,
+    })
+}
+
+fn as_text(whole: &Whole, kinds: &[Kind], keys: &Value) -> String {
+    let (meta, own) = (&whole.meta, &whole.meta.strongroom);
+    let mut facts = vec![
+        ("ID", meta.id.clone()),
+        ("Size", meta.size.to_string()),
+        ("Index", meta.index.to_string()),
+        ("Term", meta.term.to_string()),
+        ("Version", meta.version.to_string()),
+        ("Created", own.created.clone()),
+        (
+            "Cluster",
+            format!("{} ({})", own.cluster_name, own.cluster_id),
+        ),
+        ("Seal", own.seal_type.clone()),
+    ];
+    for key in &own.seal_keys {
+        let is_unneeded = keys.as_array().is_some_and(|needed| {
+            let is_same = |one: &Value| one.get("version") == Some(&key.version.into());
+            !needed.iter().any(is_same)
+        });
+        let note = if is_unneeded { ", not needed" } else { "" };
+        let shown = format!("{} ({}){note}", key.label, key.fingerprint);
+        facts.push(("HSM Key", shown));
+    }
+    let width = facts.iter().map(|(name, _)| name.len()).max().unwrap_or(0) + 6;
+    let mut text = String::new();
+    for (name, value) in facts {
+        text.push_str(&format!(" {name:width$}{value}\n"));
+    }
+    let mut rows = vec![
+        row([" Key Name", "Count", "Size"]),
+        row([" ----", "----", "----"]),
+    ];
+    for kind in kinds {
+        let name = format!(" {}", kind.name);
+        rows.push(row([&name, &kind.count.to_string(), &bytes(kind.size)]));
+    }
+    rows.push(row([" ----", "----", " "]));
+    let total = kinds.iter().map(|kind| kind.size).sum();
+    rows.push(row([" Total Size", " ", &bytes(total)]));
+    text.push('\n');
+    text.push_str(&columns(&rows));
+    text
+}
+
+fn row(cells: [&str; 3]) -> Vec<String> {
+    cells.map(str::to_owned).to_vec()
+}
+
+/// As Vault prints sizes: `0`, `17B`, `1.5KB`, `2MB`.
+fn bytes(size: u64) -> String {
+    let units = [(40, "TB"), (30, "GB"), (20, "MB"), (10, "KB"), (0, "B")];
+    let Some((shift, unit)) = units.into_iter().find(|(shift, _)| size >= 1 << shift) else {
+        return "0".to_owned();
+    };
+    #[expect(clippy::cast_precision_loss, reason = "one decimal place is shown")]
+    let value = size as f64 / (1_u64 << shift) as f64;
+    let shown = format!("{value:.1}");
+    format!("{}{unit}", shown.strip_suffix(".0").unwrap_or(&shown))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_shown_as_vault_shows_them() {
+        for (size, want) in [
+            (0, "0"),
+            (17, "17B"),
+            (1024, "1KB"),
+            (1536, "1.5KB"),
+            (5 << 20, "5MB"),
+            (3 << 40, "3TB"),
+        ] {
+            assert_eq!(bytes(size), want);
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Chooses the proxy for a URL from environment variables, as Vault's client does.
+//!
+//! `VAULT_PROXY_ADDR` (formerly `VAULT_HTTP_PROXY`) applies to every request. Without it `HTTPS_PROXY` or `HTTP_PROXY` does, by the
+//! URL's scheme, except for loopback addresses and what `NO_PROXY` lists.
+//!
+//! Source: the documentation of Go's `httpproxy` package. reqwest's own matcher knows neither ports nor `*.example.com`.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use strongroom_kit::remote::is_loopback;
+use url::Url;
+
+use super::ClientError;
+
+/// Name and value of a variable.
+type Variable = (String, String);
+
+/// The proxy settings; the default is none. No `Debug`: a value may have a password.
+#[derive(Clone, Default)]
+pub struct Proxies {
+    always: Option<Variable>,
+    https: Option<Variable>,
+    http: Option<Variable>,
+    exceptions: String,
+}
+
+impl Proxies {
+    /// For the server's own requests, only `VAULT_PROXY_ADDR`. Servers have `HTTPS_PROXY` for identity providers, and a node that sent its
+    /// seal's requests there would stay sealed.
+    pub fn of_process() -> Self {
+        let always = Self::from_variables(|name| std::env::var(name).ok()).always;
+        Self {
+            always,
+            ..Self::default()
+        }
+    }
+
+    /// From the variables that `lookup` finds.
+    pub fn from_variables(lookup: impl Fn(&str) -> Option<String>) -> Self {
+        let first = |names: &[&str]| {
+            names.iter().find_map(|name| {
+                let value = lookup(name).filter(|value| !value.is_empty())?;
+                Some(((*name).to_owned(), value))
+            })
+        };
+        Self {
+            always: first(&[
+                "STRONGROOM_PROXY_ADDR",
+                "VAULT_PROXY_ADDR",
+                "BAO_PROXY_ADDR",
+                "STRONGROOM_HTTP_PROXY",
+                "VAULT_HTTP_PROXY",
+                "BAO_HTTP_PROXY",
+            ]),
+            https: first(&["HTTPS_PROXY", "https_proxy"]),
+            http: first(&["HTTP_PROXY", "http_proxy"]),
+            exceptions: first(&["NO_PROXY", "no_proxy"]).unwrap_or_default().1,
+        }
+    }
+
+    /// Without `VAULT_PROXY_ADDR`: for another server than the one that `VAULT_ADDR` names.
+    pub fn standard_only(self) -> Self {
+        Self {
+            always: None,
+            ..self
+        }
+    }
+
+    /// The proxy for `url`; `None`: connect directly.
+    pub(super) fn for_url(&self, url: &Url) -> Result<Option<Url>, ClientError> {
+        let mut exceptions = self.exceptions.split(',');
+        let variable = if self.always.is_some() {
+            &self.always
+        } else if is_loopback(url) || exceptions.any(|entry| covers(entry.trim(), url)) {
+            &None
+        } else if url.scheme() == "https" {
+            &self.https
+        } else {
+            &self.http
+        };
+        variable.as_ref().map(address).transpose()
+    }
+}
+
+fn address((name, value): &Variable) -> Result<Url, ClientError> {
+    let value = value.trim();
+    let text = match value.split_once("://") {
+        None => format!("http://{value}"),
+        // In Go the proxy resolves the name under either scheme.
+        Some(("socks5", rest)) => format!("socks5h://{rest}"),
+        Some(_) => value.to_owned(),
+    };
+    let url = Url::parse(&text).ok();
+    url.filter(|url| url.has_host() && matches!(url.scheme(), "http" | "https" | "socks5h"))
+        .ok_or_else(|| ClientError::Proxy(name.clone()))
+}
+
+/// Whether an entry of `NO_PROXY` covers `url`.
+fn covers(entry: &str, url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default();
+    let ip = |text: &str| text.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+    if entry == "*" {
+        return true;
+    }
+    if let Ok(network) = entry.parse::<IpNet>() {
+        return ip(host).is_some_and(|host| network.contains(&host));
+    }
+    let name = match entry.rsplit_once(':').filter(|_| ip(entry).is_none()) {
+        Some((name, port)) if port.parse().ok() == url.port_or_known_default() => name,
+        Some(_) => return false,
+        None => entry,
+    };
+    if ip(name).is_some() || ip(host).is_some() {
+        return ip(name) == ip(host);
+    }
+    let name = name.to_ascii_lowercase();
+    match name.strip_prefix("*.").or_else(|| name.strip_prefix('.')) {
+        Some(domain) => host.ends_with(&format!(".{domain}")),
+        None => !name.is_empty() && (host == name || host.ends_with(&format!(".{name}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chosen(variables: &[(&str, &str)], url: &str) -> Result<Option<String>, String> {
+        let proxies = Proxies::from_variables(|name| {
+            let found = variables.iter().find(|(other, _)| *other == name);
+            found.map(|(_, value)| (*value).to_owned())
+        });
+        let proxy = proxies.for_url(&url.parse().unwrap());
+        proxy
+            .map(|proxy| proxy.map(String::from))
+            .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn variables_have_vaults_precedence() {
+        let standard = [("HTTPS_PROXY", "s:1"), ("http_proxy", "socks5://p:2")];
+        let always = [
+            ("VAULT_HTTP_PROXY", "http://old"),
+            ("VAULT_PROXY_ADDR", "https://new"),
+            ("NO_PROXY", "*"),
+        ];
+        for (variables, url, want) in [
+            (&standard[..], "https://a.test", Some("http://s:1/")),
+            (&standard[..], "http://a.test", Some("socks5h://p:2")),
+            (&standard[..1], "http://a.test", None),
+            (&standard[..], "https://localhost:8200", None),
+            (&standard[..], "https://[::1]:8200", None),
+            (&always[..], "http://127.0.0.1", Some("https://new/")),
+            (&always[..1], "https://a.test", Some("http://old/")),
+        ] {
+            assert_eq!(chosen(variables, url).unwrap().as_deref(), want, "{url}");
+        }
+        let error = chosen(&[("HTTPS_PROXY", "ftp://u:secret@p")], "https://a.test").unwrap_err();
+        assert!(error.starts_with("HTTPS_PROXY is not") && !error.contains("secret"));
+    }
+
+    #[test]
+    fn no_proxy_is_read_as_in_go() {
+        for (entry, url, want) in [
+            ("*", "https://10.0.0.1", true),
+            ("", "https://a.test", false),
+            ("A.test", "https://a.test", true),
+            ("a.test", "https://b.a.test", true),
+            ("a.test", "https://ba.test", false),
+            (".a.test", "https://a.test", false),
+            ("*.a.test", "https://b.a.test", true),
+            ("a.test:8200", "https://a.test:8200", true),
+            ("a.test:8200", "https://a.test", false),
+            ("10.0.0.0/8", "https://10.1.2.3:8200", true),
+            ("10.0.0.1:8200", "https://10.0.0.1:8200", true),
+            ("0.1", "https://10.0.0.1", false),
+            ("fd00::1", "https://[fd00::1]:8200", true),
+            ("[fd00::1]:8200", "https://[fd00::1]:8200", true),
+        ] {
+            assert_eq!(covers(entry, &url.parse().unwrap()), want, "{entry} {url}");
+        }
+    }
+}

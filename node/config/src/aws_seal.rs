@@ -1,0 +1,117 @@
+//! `seal "awskms"`: the seal key is encrypted by a key in AWS KMS.
+//!
+//! Source: Vault's seal of that name, whose settings and variables are taken.
+
+use super::{
+    CloudKey, Seal,
+    cloud_seal::CloudReader,
+    seal::Reader,
+    setting::{Setting, settings},
+};
+
+settings! {
+    table:
+    /// ID, ARN or alias (`alias/NAME`) of a symmetric KMS key
+    KMS_KEY_ID = Setting::described("kms_key_id", "required").plain_env(&["AWSKMS_WRAPPER_KEY_ID"]).env("AWSKMS_SEAL_KEY_ID");
+    /// Region of the key
+    REGION = Setting::described("region", "that of the ARN, the profile or the instance, else `us-east-1`")
+        .plain_env(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
+    /// URL of the KMS API, such as a VPC endpoint or a FIPS endpoint
+    ENDPOINT = Setting::described("endpoint", "that of the region").plain_env(&["AWSKMS_ENDPOINT", "AWS_KMS_ENDPOINT"]);
+    /// Access key ID, or `file://PATH` or `env://NAME`
+    ACCESS_KEY = Setting::described("access_key", "the machine's credentials").plain_env(&["AWS_ACCESS_KEY_ID"]);
+    /// Secret access key, or `file://PATH` or `env://NAME`
+    SECRET_KEY = Setting::described("secret_key", "none").plain_env(&["AWS_SECRET_ACCESS_KEY"]);
+    /// Session token of a temporary access key, or `file://PATH` or `env://NAME`
+    SESSION_TOKEN = Setting::described("session_token", "none").plain_env(&["AWS_SESSION_TOKEN"]);
+    /// Shared credentials file. It is reread for every request
+    SHARED_CREDS_FILENAME = Setting::described("shared_creds_filename", "`~/.aws/credentials`");
+    /// Profile in the shared credentials file
+    SHARED_CREDS_PROFILE = Setting::described("shared_creds_profile", "`default`");
+    /// Role to assume, with the web identity token or the other credentials
+    ROLE_ARN = Setting::described("role_arn", "none");
+    /// Session name for the assumed role
+    ROLE_SESSION_NAME = Setting::described("role_session_name", "`strongroom`");
+    /// File with an OIDC token to exchange for the role. It is reread for every request
+    WEB_IDENTITY_TOKEN_FILE = Setting::described("web_identity_token_file", "none");
+}
+
+const TOKEN_FILE_VARIABLE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
+
+/// A key in AWS KMS.
+#[derive(Debug, PartialEq)]
+pub struct AwsKey {
+    /// Key ID, alias, or the ARN of either.
+    pub id: String,
+    pub region: Option<String>,
+    /// The role to assume with the credentials that the chain finds.
+    pub role_arn: Option<String>,
+}
+
+pub(super) fn check(reader: Reader<'_>) -> Option<Seal> {
+    let mut cloud = CloudReader::new(reader);
+    let id = cloud.required_name(KMS_KEY_ID, "-_:/");
+    // A named seal has its own variables, but the machine's region is still its default.
+    let region = cloud.name(REGION, "-").or_else(|| {
+        let environment = &cloud.reader.section.environment;
+        let mut names = REGION.plain_variables.iter();
+        let of_machine = names.find_map(|name| environment.get(name));
+        of_machine.filter(|_| !id.starts_with("arn:"))
+    });
+    let role_arn = credentials(&mut cloud);
+    let key = AwsKey {
+        id,
+        region,
+        role_arn,
+    };
+    cloud.finish(CloudKey::Aws(key), ENDPOINT, &[])
+}
+
+/// Makes the source that the stanza names the first of the chain. Returns the role to assume afterwards.
+fn credentials(cloud: &mut CloudReader<'_>) -> Option<String> {
+    let [access_key, secret_key, session_token] =
+        [ACCESS_KEY, SECRET_KEY, SESSION_TOKEN].map(|setting| cloud.secret(setting));
+    let [file, profile, role_arn, session_name, token_file] = [
+        SHARED_CREDS_FILENAME,
+        SHARED_CREDS_PROFILE,
+        ROLE_ARN,
+        ROLE_SESSION_NAME,
+        WEB_IDENTITY_TOKEN_FILE,
+    ]
+    .map(|setting| cloud.text(setting));
+    if access_key.is_some() != secret_key.is_some() {
+        cloud.problem("access_key and secret_key must be set together");
+    }
+    let has_source = access_key.is_some() || file.is_some() || profile.is_some();
+    let has_token = token_file.is_some()
+        || cloud
+            .reader
+            .section
+            .environment
+            .get(TOKEN_FILE_VARIABLE)
+            .is_some();
+    let is_web_identity =
+        !has_source && (token_file.is_some() || (has_token && role_arn.is_some()));
+    cloud.set("AWS_ACCESS_KEY_ID", access_key);
+    cloud.set("AWS_SECRET_ACCESS_KEY", secret_key);
+    cloud.set("AWS_SESSION_TOKEN", session_token);
+    cloud.set("AWS_SHARED_CREDENTIALS_FILE", file);
+    cloud.set("AWS_PROFILE", profile);
+    cloud.set("AWS_ROLE_SESSION_NAME", session_name);
+    cloud.set(TOKEN_FILE_VARIABLE, token_file);
+    if has_source || is_web_identity {
+        cloud.hide(&["AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY", "AWS_SESSION_TOKEN"]);
+    }
+    if !is_web_identity {
+        return role_arn;
+    }
+    cloud.hide(&[
+        "AWS_PROFILE",
+        "AWS_DEFAULT_PROFILE",
+        "AWS_CONFIG_FILE",
+        "AWS_SHARED_CREDENTIALS_FILE",
+        "HOME",
+    ]);
+    cloud.set("AWS_ROLE_ARN", role_arn);
+    None
+}

@@ -1,0 +1,88 @@
+//! `seal "azurekeyvault"`: the seal key is encrypted by a key in Azure Key Vault or Managed HSM.
+//!
+//! Source: Vault's seal of that name, whose settings and variables are taken.
+
+use strongroom_cloud::azure::Cloud;
+
+use super::{
+    CloudKey, Seal,
+    cloud_seal::CloudReader,
+    seal::Reader,
+    setting::{Setting, settings},
+};
+
+settings! {
+    table:
+    /// Name of the key vault or Managed HSM
+    VAULT_NAME = Setting::described("vault_name", "required").plain_env(&["AZUREKEYVAULT_WRAPPER_VAULT_NAME"]).env("AZUREKEYVAULT_VAULT_NAME");
+    /// Name of an RSA key
+    KEY_NAME = Setting::described("key_name", "required").plain_env(&["AZUREKEYVAULT_WRAPPER_KEY_NAME"]).env("AZUREKEYVAULT_KEY_NAME");
+    /// ID of the Entra ID tenant. A managed identity needs none
+    TENANT_ID = Setting::described("tenant_id", "none").plain_env(&["AZURE_TENANT_ID"]);
+    /// Client ID of the application, or of a user-assigned managed identity
+    CLIENT_ID = Setting::described("client_id", "none").plain_env(&["AZURE_CLIENT_ID"]);
+    /// Client secret, or `file://PATH` or `env://NAME`
+    CLIENT_SECRET = Setting::described("client_secret", "the machine's credentials").plain_env(&["AZURE_CLIENT_SECRET"]);
+    /// `AzurePublicCloud`, `AzureChinaCloud` or `AzureUSGovernmentCloud`
+    ENVIRONMENT = Setting::described("environment", "`AzurePublicCloud`").plain_env(&["AZURE_ENVIRONMENT"]);
+    /// DNS suffix of the service: `managedhsm.azure.net` for Managed HSM
+    RESOURCE = Setting::described("resource", "Key Vault's, such as `vault.azure.net`").plain_env(&["AZURE_AD_RESOURCE"]);
+    /// URL to send requests to
+    ENDPOINT = Setting::described("endpoint", "`https://VAULT_NAME.RESOURCE`");
+}
+
+/// A key in Azure Key Vault. Names are in lower case, because Azure ignores case.
+#[derive(Debug, PartialEq)]
+pub struct AzureKey {
+    /// `https://NAME.vault.azure.net`.
+    pub vault_url: String,
+    pub name: String,
+    /// The audience of tokens: `https://vault.azure.net`.
+    pub resource: String,
+    /// The URL of Entra ID.
+    pub authority: &'static str,
+}
+
+pub(super) fn check(reader: Reader<'_>) -> Option<Seal> {
+    let mut cloud = CloudReader::new(reader);
+    let [vault, name] = [VAULT_NAME, KEY_NAME]
+        .map(|setting| cloud.required_name(setting, "-").to_ascii_lowercase());
+    let environment = Cloud::named(&cloud.text(ENVIRONMENT).unwrap_or_default());
+    if environment.is_none() {
+        cloud.problem(
+            "environment must be AzurePublicCloud, AzureChinaCloud or AzureUSGovernmentCloud",
+        );
+    }
+    let environment = environment.unwrap_or(Cloud::PUBLIC);
+    let default_suffix = if environment == Cloud::CHINA {
+        "vault.azure.cn"
+    } else if environment == Cloud::US_GOVERNMENT {
+        "vault.usgovcloudapi.net"
+    } else {
+        "vault.azure.net"
+    };
+    let suffix = cloud.name(RESOURCE, "-.");
+    let suffix = suffix
+        .as_deref()
+        .unwrap_or(default_suffix)
+        .to_ascii_lowercase();
+    let (tenant_id, client_id) = (cloud.name(TENANT_ID, "-."), cloud.text(CLIENT_ID));
+    let secret = cloud.secret(CLIENT_SECRET);
+    if secret.is_some() && (tenant_id.is_none() || client_id.is_none()) {
+        cloud.problem("client_secret requires tenant_id and client_id");
+    }
+    cloud.set("AZURE_CLIENT_SECRET", secret);
+    if client_id.is_some() {
+        // It would be another application's.
+        cloud.hide(&["AZURE_CLIENT_SECRET"]);
+    }
+    cloud.set("AZURE_TENANT_ID", tenant_id);
+    cloud.set("AZURE_CLIENT_ID", client_id);
+    let key = AzureKey {
+        vault_url: format!("https://{vault}.{suffix}"),
+        name,
+        resource: format!("https://{suffix}"),
+        authority: environment.authority,
+    };
+    cloud.finish(CloudKey::Azure(key), ENDPOINT, &[])
+}

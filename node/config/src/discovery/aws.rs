@@ -1,0 +1,125 @@
+//! Lists the running EC2 instances that have a tag.
+//!
+//! The key comes from the setting, else from the machine's [`Credentials`]. The region comes from the setting, `AWS_REGION`, the
+//! instance's metadata or `AWS_DEFAULT_REGION`.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use roxmltree::{Document, Node};
+use strongroom_base::{clock, environment::Environment};
+use strongroom_cloud::aws::xml::is_shallow;
+use strongroom_cloud::aws::{
+    credentials::{Credentials, instance_region},
+    partition as aws_partition,
+};
+use url::form_urlencoded::Serializer;
+
+use super::{Arguments, MAX_ANSWER};
+
+/// `provider=aws`.
+pub struct Instances {
+    tag_key: String,
+    tag_value: String,
+    /// The element of an instance that holds the address.
+    field: &'static str,
+    region: Option<String>,
+    endpoint: Option<String>,
+    credentials: Option<Credentials>,
+}
+
+impl Instances {
+    pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
+        let key = (
+            arguments.optional("access_key_id"),
+            arguments.secret("secret_access_key"),
+            arguments.secret("session_token"),
+        );
+        Ok(Self {
+            tag_key: arguments.required("tag_key")?,
+            tag_value: arguments.required("tag_value")?,
+            field: match arguments.optional("addr_type").as_deref() {
+                None | Some("private_v4") => "privateIpAddress",
+                Some("public_v4") => "ipAddress",
+                Some("public_v6") => "ipv6Address",
+                Some(_) => {
+                    return Err("addr_type must be private_v4, public_v4 or public_v6".to_owned());
+                }
+            },
+            region: arguments.optional("region"),
+            endpoint: arguments.optional("endpoint"),
+            credentials: match key {
+                (None, None, None) => None,
+                (Some(access_key_id), Some(secret_access_key), token) => Some(Credentials {
+                    access_key_id,
+                    secret_access_key,
+                    token,
+                }),
+                _ => {
+                    return Err(
+                        "access_key_id and secret_access_key must be set together".to_owned()
+                    );
+                }
+            },
+        })
+    }
+
+    pub async fn addresses(&self, environment: &Environment) -> Result<BTreeSet<IpAddr>, String> {
+        let variable = |name: &str| environment.get(name);
+        let region = match self.region.clone().or_else(|| variable("AWS_REGION")) {
+            Some(region) => region,
+            None => instance_region(&variable).await.or_else(|error| {
+                variable("AWS_DEFAULT_REGION")
+                    .ok_or_else(|| format!("no region is set, and {error}"))
+            })?,
+        };
+        let usual = aws_partition::endpoint("ec2", &region)?;
+        let credentials = match self.credentials.clone() {
+            Some(credentials) => credentials,
+            None => Credentials::of_host(&variable)
+                .await
+                .map_err(|error| error.to_string())?,
+        };
+        let signer = credentials.signer(&region, "ec2");
+        let url = self.endpoint.as_ref().unwrap_or(&usual);
+        let answer = signer
+            .post(url, self.form(), clock::now_ms() / 1000, MAX_ANSWER)
+            .await?;
+        if !answer.is_success() {
+            return Err(format!(
+                "EC2 returned {}; check that the credentials are valid and allow ec2:DescribeInstances",
+                answer.status
+            ));
+        }
+        listed(&answer.body, self.field)
+            .ok_or_else(|| "the response is not a list of instances".to_owned())
+    }
+
+    /// Without `MaxResults` the answer has one page.
+    fn form(&self) -> String {
+        Serializer::new(String::new())
+            .append_pair("Action", "DescribeInstances")
+            .append_pair("Version", "2016-11-15")
+            .append_pair("Filter.1.Name", &format!("tag:{}", self.tag_key))
+            .append_pair("Filter.1.Value.1", &self.tag_value)
+            .append_pair("Filter.2.Name", "instance-state-name")
+            .append_pair("Filter.2.Value.1", "running")
+            .finish()
+    }
+}
+
+/// `field` of every instance that has it.
+fn listed(answer: &[u8], field: &str) -> Option<BTreeSet<IpAddr>> {
+    let answer = str::from_utf8(answer).ok().filter(|xml| is_shallow(xml))?;
+    let document = Document::parse(answer).ok()?;
+    let root = document.root_element();
+    let mut nodes = vec![root];
+    for name in ["reservationSet", "item", "instancesSet", "item", field] {
+        nodes = nodes
+            .iter()
+            .flat_map(Node::children)
+            .filter(|node| node.tag_name().name() == name)
+            .collect();
+    }
+    let addresses = nodes.iter().filter_map(|node| node.text()?.parse().ok());
+    (root.tag_name().name() == "DescribeInstancesResponse").then(|| addresses.collect())
+}

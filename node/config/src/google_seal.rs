@@ -1,0 +1,54 @@
+//! `seal "gcpckms"`: the seal key is encrypted by a key in Google Cloud KMS.
+//!
+//! Source: Vault's seal of that name, whose settings and variables are taken.
+
+use super::{
+    CloudKey, Seal,
+    cloud_seal::CloudReader,
+    seal::Reader,
+    setting::{Setting, settings},
+};
+
+settings! {
+    table:
+    /// Project of the key ring
+    PROJECT = Setting::described("project", "required").plain_env(&["GOOGLE_PROJECT"]);
+    /// Location of the key ring, such as `global` or `europe-west3`
+    REGION = Setting::described("region", "required").plain_env(&["GOOGLE_REGION"]);
+    /// Name of the key ring
+    KEY_RING = Setting::described("key_ring", "required").plain_env(&["GCPCKMS_WRAPPER_KEY_RING"]).env("GCPCKMS_SEAL_KEY_RING");
+    /// Name of a symmetric encryption key
+    CRYPTO_KEY = Setting::described("crypto_key", "required").plain_env(&["GCPCKMS_WRAPPER_CRYPTO_KEY"]).env("GCPCKMS_SEAL_CRYPTO_KEY");
+    /// Path of a JSON credential file, or its content. A file is reread for every request
+    CREDENTIALS = Setting::described("credentials", "the machine's credentials")
+        .plain_env(&["GOOGLE_CREDENTIALS", "GOOGLE_APPLICATION_CREDENTIALS"]);
+    /// URL of the Cloud KMS API, such as a Private Service Connect endpoint
+    ENDPOINT = Setting::described("endpoint", "`https://cloudkms.googleapis.com`");
+}
+
+const KNOWN: &[(&str, &str)] = &[("user_agent", "the user agent is always `strongroom`")];
+
+/// A key in Google Cloud KMS.
+#[derive(Debug, PartialEq)]
+pub struct GoogleKey {
+    /// ID or number.
+    pub project: String,
+    /// `locations/L/keyRings/R/cryptoKeys/K`.
+    pub path: String,
+}
+
+pub(super) fn check(reader: Reader<'_>) -> Option<Seal> {
+    let mut cloud = CloudReader::new(reader);
+    // A project of a domain is `example.com:name`.
+    let project = cloud.required_name(PROJECT, "-.:");
+    let [region, ring, key] =
+        [REGION, KEY_RING, CRYPTO_KEY].map(|setting| cloud.required_name(setting, "-_"));
+    let credentials = cloud.reader.secret(CREDENTIALS);
+    cloud.set("GOOGLE_CREDENTIALS", credentials.map(|found| found.value));
+    let path = format!("locations/{region}/keyRings/{ring}/cryptoKeys/{key}");
+    cloud.finish(
+        CloudKey::Google(GoogleKey { project, path }),
+        ENDPOINT,
+        KNOWN,
+    )
+}

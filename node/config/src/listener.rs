@@ -1,0 +1,604 @@
+//! `listener "tcp"`, and what `listener "unix"` has in common with it.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    time::Duration,
+};
+
+use http::HeaderName;
+use ipnet::IpNet;
+use strongroom_core::{ForwardedFor, SharesSuffice};
+
+use super::{
+    ClientAuth, HttpTimeouts, Listener, ListenerTls, Proxies, TlsVersion, UnixListener,
+    addresses::{bind_address, expanded},
+    known, pem,
+    report::{Origin, Report},
+    section::{Labelled, Located, Section},
+    setting::{Setting, settings},
+    unix_listener,
+    values::parse_signed,
+};
+
+settings! {
+    table:
+    /// Address to listen on for clients; `:8200` listens on all interfaces. Can be a [template](#address-templates)
+    ADDRESS: SocketAddr = Setting::new("address", SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8200));
+    /// Address to listen on for other nodes. Can be a template
+    CLUSTER_ADDRESS = Setting::described("cluster_address", "`address` with the port + 1");
+    /// PEM file with the server's certificate chain. Reloaded on SIGHUP
+    TLS_CERT_FILE = Setting::described("tls_cert_file", "required");
+    /// PEM file with the server's private key. Reloaded on SIGHUP
+    TLS_KEY_FILE = Setting::described("tls_key_file", "required");
+    /// Serve plain HTTP. Use it only behind a proxy that encrypts the traffic
+    TLS_DISABLE: bool = Setting::new("tls_disable", false);
+    /// Minimum TLS version: `tls12` or `tls13`
+    TLS_MIN_VERSION: TlsVersion = Setting::new("tls_min_version", TlsVersion::Tls12);
+    /// Maximum TLS version: `tls12` or `tls13`
+    TLS_MAX_VERSION: TlsVersion = Setting::new("tls_max_version", TlsVersion::Tls13);
+    /// PEM file with the CA certificates for `tls_require_and_verify_client_cert` or `tls_verify_client_cert_if_given`. It has no effect without one of them
+    TLS_CLIENT_CA_FILE = Setting::described("tls_client_ca_file", "none");
+    /// Reject connections without a valid client certificate
+    TLS_REQUIRE_AND_VERIFY_CLIENT_CERT: bool = Setting::new("tls_require_and_verify_client_cert", false);
+    /// Reject connections with an invalid client certificate, but accept those without one
+    TLS_VERIFY_CLIENT_CERT_IF_GIVEN: bool = Setting::new("tls_verify_client_cert_if_given", false);
+    /// Do not request client certificates. By default they are requested but optional, for the [cert auth method](../auth/cert.md)
+    TLS_DISABLE_CLIENT_CERTS: bool = Setting::new("tls_disable_client_certs", false);
+    /// Maximum size of a request body, in bytes; a negative value removes the limit
+    MAX_REQUEST_SIZE: usize = Setting::new("max_request_size", 32 << 20);
+    /// Request timeout, including any wait for a leader
+    MAX_REQUEST_DURATION: Duration = Setting::new("max_request_duration", Duration::from_secs(90));
+    /// Timeout for reading a request's headers, from their first byte. A new connection must begin to send within the same time
+    HTTP_READ_HEADER_TIMEOUT: Duration = Setting::new("http_read_header_timeout", Duration::from_secs(10));
+    /// Timeout for reading a request's body, from the end of its headers. Snapshots are exempt
+    HTTP_READ_TIMEOUT = Setting::described("http_read_timeout", "none");
+    /// Time from a request's headers after which it is aborted without a response. Snapshots and `sys/monitor` are exempt. Prefer `max_request_duration`, which returns an error
+    HTTP_WRITE_TIMEOUT = Setting::described("http_write_timeout", "none");
+    /// Time after which a connection without requests is closed. Keep it above the [load balancer's](../operations/load-balancing.md#idle-connections)
+    HTTP_IDLE_TIMEOUT: Duration = Setting::new("http_idle_timeout", Duration::from_secs(300));
+    /// Require a valid token, in addition to the key shares, to [generate a root token](../operations/recovery-keys.md)
+    DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS =
+        Setting::described("disable_unauthed_generate_root_endpoints", "`false` on a loopback address, else `true`");
+    /// Require a valid token, in addition to the key shares, to [replace the shares](../operations/recovery-keys.md)
+    DISABLE_UNAUTHED_REKEY_ENDPOINTS = Setting::described("disable_unauthed_rekey_endpoints", "`false` on a loopback address, else `true`");
+    /// Respond with 404 to `sys/replication/status` and `sys/replication/*/status`, which need no token and name the other site's addresses.
+    /// `operator dr` needs them
+    DISABLE_REPLICATION_STATUS_ENDPOINTS: bool = Setting::new("disable_replication_status_endpoints", false);
+    /// Addresses and CIDR blocks of the load balancers whose `X-Forwarded-For` header is trusted, as a list or a comma-separated string.
+    /// Enables the header
+    X_FORWARDED_FOR_AUTHORIZED_ADDRS = Setting::described("x_forwarded_for_authorized_addrs", "none");
+    /// Number of addresses to skip from the end of `X-Forwarded-For`, for chained load balancers
+    X_FORWARDED_FOR_HOP_SKIPS: usize = Setting::new("x_forwarded_for_hop_skips", 0);
+    /// Return 400 for an `X-Forwarded-For` header from an unauthorized address, instead of ignoring the header
+    X_FORWARDED_FOR_REJECT_NOT_AUTHORIZED: bool = Setting::new("x_forwarded_for_reject_not_authorized", false);
+    /// Return 400 for requests without `X-Forwarded-For`, including health checks
+    X_FORWARDED_FOR_REJECT_NOT_PRESENT: bool = Setting::new("x_forwarded_for_reject_not_present", false);
+    /// Header in which the authorized load balancers forward client certificates. They must strip it from client requests
+    X_FORWARDED_FOR_CLIENT_CERT_HEADER = Setting::described("x_forwarded_for_client_cert_header", "none");
+    /// No effect: the header's encoding is detected automatically
+    X_FORWARDED_FOR_CLIENT_CERT_HEADER_DECODERS = Setting::described("x_forwarded_for_client_cert_header_decoders", "none");
+    /// Enable the PROXY protocol, version 1 or 2. `use_always` trusts every source. `allow_authorized` trusts only
+    /// `proxy_protocol_authorized_addrs`, and `deny_unauthorized` also rejects connections from other sources. A connection without a PROXY
+    /// header is treated as direct
+    PROXY_PROTOCOL_BEHAVIOR = Setting::described("proxy_protocol_behavior", "none");
+    /// Addresses and CIDR blocks that are trusted to send PROXY headers. Required unless the behavior is `use_always`
+    PROXY_PROTOCOL_AUTHORIZED_ADDRS = Setting::described("proxy_protocol_authorized_addrs", "none");
+}
+
+/// Load balancers in a row; more is a mistake.
+const MAX_HOPS: u64 = 100;
+
+/// Every listener; none at all, or one address twice, is a mistake.
+pub(super) fn check_all(
+    top: &mut Section,
+    report: &mut Report,
+) -> (Vec<Listener>, Vec<UnixListener>) {
+    let blocks = top.take_labelled("listener", report);
+    if blocks.is_empty() {
+        report.problem(&Origin::Whole, "no listener \"tcp\" is configured");
+    }
+    let mut listeners: Vec<Listener> = Vec::new();
+    let mut sockets: Vec<UnixListener> = Vec::new();
+    for block in blocks {
+        let at = block.at.clone();
+        if block.label == "unix" {
+            let unix = check_unix(top, block, report);
+            let path = &unix.socket.path;
+            if sockets.iter().any(|earlier| earlier.socket.path == *path) {
+                report.problem(
+                    &at,
+                    format!("{} is used by more than one listener", path.display()),
+                );
+            }
+            sockets.push(unix);
+            continue;
+        }
+        let Some(listener) = check(top, block, report) else {
+            continue;
+        };
+        for earlier in &listeners {
+            if earlier.address == listener.address {
+                report.problem(
+                    &at,
+                    format!("{} is used by more than one listener", listener.address),
+                );
+            }
+        }
+        listeners.push(listener);
+    }
+    for listener in &listeners {
+        if listeners
+            .iter()
+            .any(|other| other.address == listener.cluster_address)
+        {
+            report.problem(
+                &Origin::Whole,
+                format!(
+                    "{} is used as both address and cluster_address",
+                    listener.cluster_address
+                ),
+            );
+        }
+    }
+    if listeners.is_empty() && !sockets.is_empty() && report.problems.is_empty() {
+        let what = "without a listener \"tcp\" no other node can reach this one";
+        report.warn(&Origin::Whole, what);
+    }
+    (listeners, sockets)
+}
+
+fn check_unix(top: &Section, block: Labelled, report: &mut Report) -> UnixListener {
+    let mut section = top.inner("listener \"unix\"", block.at, block.entries);
+    let socket = unix_listener::socket_file(&mut section, report);
+    section.take_flag(TLS_DISABLE, report);
+    section.take_flag(TLS_DISABLE_CLIENT_CERTS, report);
+    if section.take_flag(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT, report) {
+        let what = "has no TLS, so it cannot require client certificates";
+        report.problem(&section.at, format!("{} {what}", section.title));
+    }
+    for key in [
+        CLUSTER_ADDRESS.key,
+        TLS_CERT_FILE.key,
+        TLS_KEY_FILE.key,
+        TLS_CLIENT_CA_FILE.key,
+        TLS_VERIFY_CLIENT_CERT_IF_GIVEN.key,
+        TLS_MIN_VERSION.key,
+        TLS_MAX_VERSION.key,
+    ] {
+        for entry in section.take_all(key) {
+            let what = "has no effect: a Unix socket has no TLS and no cluster port";
+            report.warn(&entry.at, format!("{}: {key} {what}", section.title));
+        }
+    }
+    let address = SocketAddr::new(UnixListener::CLIENT, 0);
+    let http = http(section, address, true, report);
+    UnixListener { socket, http }
+}
+
+fn check(top: &Section, block: Labelled, report: &mut Report) -> Option<Listener> {
+    if block.label != "tcp" {
+        report.problem(
+            &block.at,
+            format!(
+                "listener {:?} is not supported; use listener \"tcp\" or \"unix\"",
+                block.label
+            ),
+        );
+        return None;
+    }
+    let mut section = top.inner("listener \"tcp\"", block.at, block.entries);
+    let address = address(&mut section, report);
+    let given_cluster = address_setting(&mut section, CLUSTER_ADDRESS, report);
+    let tls = tls(&mut section, report);
+    let at = section.at.clone();
+    let bound = address.unwrap_or(ADDRESS.default);
+    let listener = http(section, bound, bound.ip().is_loopback(), report);
+
+    let address = address?;
+    let cluster_address = match given_cluster {
+        Given::Value(cluster) => cluster,
+        Given::Absent => next_port(address, &at, report)?,
+        Given::Wrong => return None,
+    };
+    Some(Listener {
+        cluster_address,
+        tls: tls?,
+        ..listener
+    })
+}
+
+/// Takes the rest of `section`: a listener at `address` without TLS. `is_local`: only this machine can connect to it.
+fn http(
+    mut section: Section,
+    address: SocketAddr,
+    is_local: bool,
+    report: &mut Report,
+) -> Listener {
+    let max_request_size = request_size(&mut section, report);
+    let json_limits = super::json_limits::take(&mut section, report);
+    let max_request_duration =
+        timeout(&mut section, MAX_REQUEST_DURATION, report).unwrap_or(MAX_REQUEST_DURATION.default);
+    let timeouts = HttpTimeouts {
+        read_header: timeout(&mut section, HTTP_READ_HEADER_TIMEOUT, report)
+            .unwrap_or(HTTP_READ_HEADER_TIMEOUT.default),
+        idle: timeout(&mut section, HTTP_IDLE_TIMEOUT, report).unwrap_or(HTTP_IDLE_TIMEOUT.default),
+        read: timeout(&mut section, HTTP_READ_TIMEOUT, report),
+        write: timeout(&mut section, HTTP_WRITE_TIMEOUT, report),
+    };
+    let forwarded_for = forwarded_for(&mut section, report);
+    let proxies = proxies(&mut section, report);
+    let metrics = super::telemetry::listener(&mut section, report);
+    let closed = [
+        DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS,
+        DISABLE_UNAUTHED_REKEY_ENDPOINTS,
+    ]
+    .map(|option| section.take_bool(option, report));
+    let hides_replication_status = section.take_bool(DISABLE_REPLICATION_STATUS_ENDPOINTS, report);
+    section.finish(known::LISTENER, report);
+
+    // Without a setting: only for clients on this machine, so not behind a load balancer. Unauthenticated clients could disturb the
+    // owners of the shares.
+    let balanced = proxies.is_some() || !forwarded_for.authorized_addrs.is_empty();
+    let local = is_local && !balanced;
+    let [for_root_token, for_rekey] = closed.map(|closed| closed.map_or(local, |closed| !closed));
+    Listener {
+        address,
+        cluster_address: address,
+        tls: None,
+        max_request_size,
+        json_limits,
+        max_request_duration,
+        timeouts,
+        metrics,
+        hides_replication_status: hides_replication_status.unwrap_or_default(),
+        shares_suffice: SharesSuffice {
+            for_root_token,
+            for_rekey,
+        },
+        forwarded_for,
+        proxies,
+    }
+}
+
+/// As in Vault, zero is the same as no value.
+fn timeout(
+    section: &mut Section,
+    setting: Setting<impl Copy>,
+    report: &mut Report,
+) -> Option<Duration> {
+    let found = section.take_duration(setting, report)?;
+    (!found.value.is_zero()).then_some(found.value)
+}
+
+/// A setting that may be absent, or there and wrong (and reported).
+enum Given<T> {
+    Absent,
+    Wrong,
+    Value(T),
+}
+
+fn address_setting(
+    section: &mut Section,
+    setting: Setting<impl Copy>,
+    report: &mut Report,
+) -> Given<SocketAddr> {
+    let key = setting.key;
+    let Some(text) = section.take_string(setting, report) else {
+        return Given::Absent;
+    };
+    match expanded(&text.value, bind_address) {
+        Ok(address) => Given::Value(address),
+        Err(why) => {
+            report.problem(&text.at, format!("{}: {key} {why}", section.title));
+            Given::Wrong
+        }
+    }
+}
+
+fn address(section: &mut Section, report: &mut Report) -> Option<SocketAddr> {
+    match address_setting(section, ADDRESS, report) {
+        Given::Value(address) => Some(address),
+        Given::Absent => Some(ADDRESS.default),
+        Given::Wrong => None,
+    }
+}
+
+fn next_port(address: SocketAddr, at: &Origin, report: &mut Report) -> Option<SocketAddr> {
+    let port = address.port().checked_add(1);
+    if port.is_none() {
+        report.problem(
+            at,
+            "listener \"tcp\": cluster_address must be set: address uses the highest port, so no default can be derived",
+        );
+    }
+    Some(SocketAddr::new(address.ip(), port?))
+}
+
+/// Zero is the default, a negative number is no limit: as in Vault.
+fn request_size(section: &mut Section, report: &mut Report) -> Option<usize> {
+    let Some(text) = section.take_string(MAX_REQUEST_SIZE, report) else {
+        return Some(MAX_REQUEST_SIZE.default);
+    };
+    match parse_signed(&text.value) {
+        Some(0) => Some(MAX_REQUEST_SIZE.default),
+        Some(size) if size < 0 => None,
+        Some(size) => Some(usize::try_from(size).unwrap_or(usize::MAX)),
+        None => {
+            report.problem(
+                &text.at,
+                format!(
+                    "{}: max_request_size must be a number of bytes",
+                    section.title
+                ),
+            );
+            Some(MAX_REQUEST_SIZE.default)
+        }
+    }
+}
+
+/// Addresses and networks, as `10.0.0.1` or `10.0.0.0/8`.
+fn networks(section: &mut Section, setting: Setting, report: &mut Report) -> Vec<IpNet> {
+    let mut networks = Vec::new();
+    for text in section.take_list(setting, report) {
+        match network(&text.value) {
+            Some(network) => networks.push(network),
+            None => report.problem(
+                &text.at,
+                format!(
+                    "{}: {}: {:?} is not an IP address or a CIDR block such as 10.0.0.0/8",
+                    section.title, setting.key, text.value
+                ),
+            ),
+        }
+    }
+    networks
+}
+
+/// As in Vault, a port is taken and ignored. `@` is whoever connects to a Unix socket.
+fn network(text: &str) -> Option<IpNet> {
+    if text == "@" {
+        return Some(UnixListener::CLIENT.into());
+    }
+    let bracketed = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+    strongroom_kit::addresses::block(bracketed.unwrap_or(text))
+        .or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip().into()))
+}
+
+/// The header in which load balancers hand certificates on. How they write them shows, so that decoders need not be named.
+fn client_cert_header(section: &mut Section, report: &mut Report) -> Option<HeaderName> {
+    let setting = X_FORWARDED_FOR_CLIENT_CERT_HEADER_DECODERS;
+    if let Some(decoders) = section.take_string(setting, report) {
+        let mut names = decoders.value.split(',').map(str::trim);
+        if !names.all(|name| ["", "BASE64", "DER", "URL"].contains(&name)) {
+            let what = format!(
+                "{}: {}: expected BASE64, DER, URL",
+                section.title, setting.key
+            );
+            report.problem(&decoders.at, what);
+        }
+    }
+    let name = section.take_string(X_FORWARDED_FOR_CLIENT_CERT_HEADER, report)?;
+    let header = HeaderName::from_bytes(name.value.as_bytes());
+    if header.is_err() {
+        let what = format!(
+            "{}: x_forwarded_for_client_cert_header is not a valid header name",
+            section.title
+        );
+        report.problem(&name.at, what);
+    }
+    header.ok()
+}
+
+/// Whose `X-Forwarded-For` is believed. As in Vault's code, nothing is refused unless that is asked for (its documentation says
+/// otherwise).
+fn forwarded_for(section: &mut Section, report: &mut Report) -> ForwardedFor {
+    let settings = ForwardedFor {
+        authorized_addrs: networks(section, X_FORWARDED_FOR_AUTHORIZED_ADDRS, report),
+        hop_skips: section
+            .take_number(X_FORWARDED_FOR_HOP_SKIPS, 0..=MAX_HOPS, report)
+            .and_then(|skips| usize::try_from(skips).ok())
+            .unwrap_or(X_FORWARDED_FOR_HOP_SKIPS.default),
+        reject_not_authorized: section.take_flag(X_FORWARDED_FOR_REJECT_NOT_AUTHORIZED, report),
+        reject_not_present: section.take_flag(X_FORWARDED_FOR_REJECT_NOT_PRESENT, report),
+        client_cert_header: client_cert_header(section, report),
+    };
+    if settings.authorized_addrs.is_empty() && settings != ForwardedFor::default() {
+        report.warn(
+            &section.at,
+            format!(
+                "{}: x_forwarded_for_* has no effect without x_forwarded_for_authorized_addrs",
+                section.title
+            ),
+        );
+    }
+    settings
+}
+
+/// Who may speak the PROXY protocol.
+fn proxies(section: &mut Section, report: &mut Report) -> Option<Proxies> {
+    let addresses = networks(section, PROXY_PROTOCOL_AUTHORIZED_ADDRS, report);
+    let Some(behavior) = section.take_string(PROXY_PROTOCOL_BEHAVIOR, report) else {
+        if !addresses.is_empty() {
+            report.warn(
+                &section.at,
+                format!(
+                    "{}: proxy_protocol_authorized_addrs has no effect without proxy_protocol_behavior",
+                    section.title
+                ),
+            );
+        }
+        return None;
+    };
+    let only = match behavior.value.as_str() {
+        "use_always" => return Some(Proxies::Everybody),
+        "allow_authorized" => false,
+        "deny_unauthorized" => true,
+        _ => {
+            report.problem(
+                &behavior.at,
+                format!(
+                    "{}: proxy_protocol_behavior must be use_always, allow_authorized or deny_unauthorized",
+                    section.title
+                ),
+            );
+            return None;
+        }
+    };
+    if addresses.is_empty() {
+        report.problem(
+            &behavior.at,
+            format!(
+                "{}: proxy_protocol_behavior = {:?} needs proxy_protocol_authorized_addrs",
+                section.title, behavior.value
+            ),
+        );
+    }
+    Some(Proxies::At { addresses, only })
+}
+
+/// `Some(None)`: plain HTTP, on purpose. `None`: wrong, and reported.
+#[expect(clippy::option_option, reason = "wrong, off and on are three things")]
+fn tls(section: &mut Section, report: &mut Report) -> Option<Option<ListenerTls>> {
+    let problems_before = report.problems.len();
+    let disabled = section.take_flag(TLS_DISABLE, report);
+    let unclear = report.problems.len() > problems_before;
+    let cert_file = file(section, TLS_CERT_FILE, report);
+    let key_file = file(section, TLS_KEY_FILE, report);
+    let min = version(section, TLS_MIN_VERSION, report);
+    let max = version(section, TLS_MAX_VERSION, report);
+    let client_auth = client_auth(section, disabled, report);
+    if disabled {
+        return (report.problems.len() == problems_before).then_some(None);
+    }
+    let max_version = max
+        .as_ref()
+        .map_or(TLS_MAX_VERSION.default, |max| max.value);
+    let min_version = min.map_or(TLS_MIN_VERSION.default, |min| min.value);
+    if let Some(max) = max
+        && max.value < min_version
+    {
+        report.problem(
+            &max.at,
+            format!(
+                "{}: tls_max_version is below tls_min_version",
+                section.title
+            ),
+        );
+    }
+    for (name, given) in [
+        (TLS_CERT_FILE.key, &cert_file),
+        (TLS_KEY_FILE.key, &key_file),
+    ] {
+        if given.is_none() && !unclear {
+            report.problem(
+                &section.at,
+                format!(
+                    "{}: {name} must be set (or tls_disable = true)",
+                    section.title
+                ),
+            );
+        }
+    }
+    let (cert_file, key_file) = (cert_file?, key_file?);
+    if let Err(problems) = pem::pair(&cert_file.value, &key_file.value) {
+        for (problem, at) in [(problems.cert, &cert_file.at), (problems.key, &key_file.at)] {
+            if let Some(problem) = problem {
+                report.problem(at, format!("{}: {problem}", section.title));
+            }
+        }
+    }
+    let tls = ListenerTls {
+        cert_file: cert_file.value,
+        key_file: key_file.value,
+        min_version,
+        max_version,
+        client_auth,
+    };
+    (report.problems.len() == problems_before).then_some(Some(tls))
+}
+
+fn file(section: &mut Section, setting: Setting, report: &mut Report) -> Option<Located<PathBuf>> {
+    section
+        .take_string(setting, report)
+        .map(|path| Located::new(PathBuf::from(path.value), path.at))
+}
+
+fn version(
+    section: &mut Section,
+    setting: Setting<TlsVersion>,
+    report: &mut Report,
+) -> Option<Located<TlsVersion>> {
+    let key = setting.key;
+    let text = section.take_string(setting, report)?;
+    let version = match text.value.as_str() {
+        "tls12" => TlsVersion::Tls12,
+        "tls13" => TlsVersion::Tls13,
+        "tls10" | "tls11" => {
+            report.problem(
+                &text.at,
+                format!(
+                    "{}: {key}: TLS 1.0 and 1.1 are not supported",
+                    section.title
+                ),
+            );
+            return None;
+        }
+        _ => {
+            report.problem(
+                &text.at,
+                format!("{}: {key} must be tls12 or tls13", section.title),
+            );
+            return None;
+        }
+    };
+    Some(Located::new(version, text.at))
+}
+
+fn client_auth(section: &mut Section, tls_disabled: bool, report: &mut Report) -> ClientAuth {
+    let required = section.take_flag(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT, report);
+    let if_given = section.take_bool(TLS_VERIFY_CLIENT_CERT_IF_GIVEN, report);
+    let off = section.take_flag(TLS_DISABLE_CLIENT_CERTS, report);
+    let ca = file(section, TLS_CLIENT_CA_FILE, report);
+    if tls_disabled {
+        return ClientAuth::Off;
+    }
+    let verifying = if required {
+        Some(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT.key)
+    } else {
+        (if_given == Some(true)).then_some(TLS_VERIFY_CLIENT_CERT_IF_GIVEN.key)
+    };
+    if off && let Some(key) = verifying {
+        report.problem(
+            &section.at,
+            format!(
+                "{}: {key} and tls_disable_client_certs are mutually exclusive",
+                section.title
+            ),
+        );
+        return ClientAuth::Off;
+    }
+    if let Some(ca) = &ca
+        && let Err(problem) = pem::client_verifier(&ca.value)
+    {
+        report.problem(&ca.at, format!("{}: {problem}", section.title));
+    }
+    match (ca, verifying) {
+        (Some(ca), Some(_)) if required => ClientAuth::Required { ca_file: ca.value },
+        (Some(ca), Some(_)) => ClientAuth::Optional { ca_file: ca.value },
+        (None, Some(key)) => {
+            let what = format!("{}: {key} needs tls_client_ca_file", section.title);
+            report.problem(&section.at, what);
+            ClientAuth::Off
+        }
+        (_, None) if off => ClientAuth::Off,
+        (Some(ca), None) if if_given.is_none() => {
+            // Version 0.2.0 verified certificates here, which may have kept some roles of the cert auth method off this listener.
+            let what = "tls_client_ca_file alone has no effect; to reject certificates of other CAs, set \
+                        tls_verify_client_cert_if_given or tls_require_and_verify_client_cert";
+            report.warn(&ca.at, format!("{}: {what}", section.title));
+            ClientAuth::Asked
+        }
+        (_, None) => ClientAuth::Asked,
+    }
+}

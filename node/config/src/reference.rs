@@ -1,0 +1,159 @@
+//! Tests of the declared settings: the tables of `docs/reference/configuration.md` are generated from them, and the parser
+//! reads them all.
+
+use std::{any::Any, fmt::Debug, path::Path, time::Duration};
+
+use strongroom_base::environment::Environment;
+
+use super::{
+    aws_seal, azure_seal, check, entropy, google_seal, kms, listener, log,
+    report::Report,
+    seal, seals,
+    setting::{Described, Setting},
+    static_seal, storage, syntax, telemetry, transit_seal, unix_listener,
+};
+
+/// Set, the test writes the page instead of comparing it.
+const WRITE: &str = "STRONGROOM_WRITE_DOCS";
+
+/// Each stanza's heading on the page, a file with `@` where its settings go, and those settings.
+#[rustfmt::skip]
+fn stanzas() -> Vec<(&'static str, &'static str, Vec<Row>)> {
+    vec![
+        ("Top level", "@", check::table()),
+        ("Log file", "@", log::table()),
+        ("`listener \"tcp\"`", "listener \"tcp\" {@}", listener::table()),
+        ("Request limits of a listener", "listener \"tcp\" {@}", super::json_limits::table()),
+        ("`telemetry` in a listener", "listener \"tcp\" {\ntelemetry {@}\n}", telemetry::listener_table()),
+        ("`listener \"unix\"`", "listener \"unix\" {@}", unix_listener::table()),
+        ("`telemetry`", "telemetry {@}", telemetry::table()),
+        ("`storage \"raft\"`", "storage \"raft\" {@}", storage::table()),
+        ("`retry_join`", "storage \"raft\" {\nretry_join {@}\n}", storage::retry_join_table()),
+        ("Common `seal` settings", "seal \"shamir\" {@}", seals::table()),
+        ("`seal \"pkcs11\"`", "seal \"pkcs11\" {@}", seal::table()),
+        ("`kms_library \"pkcs11\"`", "kms_library \"pkcs11\" {@}", kms::table()),
+        ("`entropy \"seal\"`", "entropy \"seal\" {@}", entropy::table()),
+        ("`seal \"static\"`", "seal \"static\" {@}", static_seal::table()),
+        ("`seal \"transit\"`", "seal \"transit\" {@}", transit_seal::table()),
+        ("`seal \"awskms\"`", "seal \"awskms\" {@}", aws_seal::table()),
+        ("`seal \"gcpckms\"`", "seal \"gcpckms\" {@}", google_seal::table()),
+        ("`seal \"azurekeyvault\"`", "seal \"azurekeyvault\" {@}", azure_seal::table()),
+    ]
+}
+
+/// A setting as the page shows it.
+pub(super) struct Row {
+    key: &'static str,
+    default: String,
+    variable: Option<&'static str>,
+    plain_variables: &'static [&'static str],
+    help: &'static str,
+}
+
+impl Row {
+    pub(super) fn new<T: Any + Debug>(setting: Setting<T>, help: &'static str) -> Self {
+        let any: &dyn Any = &setting.default;
+        let seconds = any.downcast_ref().map(Duration::as_secs);
+        let default = match (any.downcast_ref(), seconds) {
+            (Some(Described(words)), _) => (*words).to_owned(),
+            (None, Some(seconds)) if seconds % 3600 == 0 => format!("`{}h`", seconds / 3600),
+            // Variants, such as `Tls12`, are named as they are written in a file.
+            (None, _) => format!("`{:?}`", setting.default)
+                .replace('"', "")
+                .to_ascii_lowercase(),
+        };
+        Self {
+            key: setting.key,
+            default,
+            variable: setting.variable,
+            plain_variables: setting.plain_variables,
+            help: help.trim(),
+        }
+    }
+}
+
+fn table(rows: &[Row]) -> String {
+    let has_variables = rows.iter().any(|row| row.variable.is_some());
+    let mut table = String::from(if has_variables {
+        "| Key | Default | Environment | Description |\n|---|---|---|---|"
+    } else {
+        "| Key | Default | Description |\n|---|---|---|"
+    });
+    for row in rows {
+        let plain = row.plain_variables.iter().map(|name| format!("`${name}`"));
+        let names = plain.chain(row.variable.map(|name| format!("`{name}`")));
+        let variable = match names.collect::<Vec<_>>().join(", ").as_str() {
+            "" if has_variables => " |".to_owned(),
+            "" => String::new(),
+            names => format!(" {names} |"),
+        };
+        table += &format!(
+            "\n| `{}` | {} |{variable} {} |",
+            row.key, row.default, row.help
+        );
+    }
+    table
+}
+
+#[test]
+fn the_tables_of_the_page_are_the_declarations() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
+    let written = std::fs::read_to_string(&path).unwrap();
+    let (mut stanzas, mut heading, mut parts) = (stanzas(), "", Vec::new());
+    for part in written.split("\n\n") {
+        if part.starts_with('#') {
+            heading = part.trim_start_matches(['#', ' ']);
+        }
+        if part.starts_with("| Key |") {
+            let found = stanzas.iter().position(|stanza| stanza.0 == heading);
+            let found = found.unwrap_or_else(|| panic!("no settings are declared for {heading}"));
+            parts.push(table(&stanzas.remove(found).2));
+        } else {
+            parts.push(part.to_owned());
+        }
+    }
+    let missing: Vec<_> = stanzas.iter().map(|stanza| stanza.0).collect();
+    assert!(missing.is_empty(), "no `| Key |` table under {missing:?}");
+    let page = parts.join("\n\n");
+    if std::env::var_os(WRITE).is_some() {
+        return std::fs::write(&path, page).unwrap();
+    }
+    let differs = written
+        .lines()
+        .zip(page.lines())
+        .find(|(old, new)| old != new);
+    assert!(
+        written == page,
+        "docs/reference/configuration.md differs from the declarations, starting at: {differs:?}\n\
+         regenerate it: {WRITE}=1 cargo test --bin strongroom config::reference"
+    );
+}
+
+/// No setting takes a list of numbers, so the parser objects to one wherever it reads. A variable must not hide that.
+#[test]
+fn every_declared_setting_is_read() {
+    for (heading, file, rows) in stanzas() {
+        for Row { key, variable, .. } in rows {
+            let text = file.replace('@', &format!("\n{key} = [1]\n"));
+            let source = syntax::Source {
+                order: 0,
+                name: "c.hcl".into(),
+                text: &text,
+            };
+            let variable = format!("VAULT_{}", variable.unwrap_or_default());
+            for environment in [
+                Environment::empty(),
+                Environment::fixed(&[(&variable, "1")]),
+            ] {
+                let mut report = Report::default();
+                let entries = syntax::parse(&source, &mut report);
+                check::check(entries, &environment, &mut report);
+                let is_read = report.problems.iter().any(|problem| {
+                    problem.what.contains(&format!("{key} must be a"))
+                        && problem.what.contains(", not a ")
+                });
+                assert!(is_read, "{heading}: {key}: {:?}", report.problems);
+            }
+        }
+    }
+}

@@ -1,0 +1,550 @@
+//! `storage "raft"` and its `retry_join` blocks; `storage "file"` is the same for a node that stays alone, and
+//! `storage "inmem"` for one that is only tried out.
+
+use std::{
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use strongroom_base::errors::chain;
+use strongroom_client::{Pem, TlsParameters};
+use strongroom_kit::tls::ServerVerifier;
+use strongroom_raft::{ScrubOptions, SnapshotOptions};
+use zeroize::Zeroizing;
+
+use super::{
+    Peers, RaftStorage, RetryJoin,
+    addresses::{NodeUrl, expanded},
+    known,
+    report::{Origin, Report},
+    section::{Labelled, Located, Section},
+    setting::{Setting, settings},
+};
+use crate::discovery::Provider;
+
+settings! {
+    table:
+    /// Data directory. Created if it does not exist
+    PATH = Setting::described("path", "required").env("RAFT_PATH");
+    /// Name of this node, unique in the cluster
+    NODE_ID = Setting::described("node_id", "generated once and stored in `path`/node-id").env("RAFT_NODE_ID");
+    /// Multiplier for election timeouts, 1 to 10. Vault's default is 5, which slows failover on a local network
+    PERFORMANCE_MULTIPLIER: u64 = Setting::new("performance_multiplier", 1);
+    /// Maximum size of a Raft log entry, in bytes; at most 4194304
+    MAX_ENTRY_SIZE: u64 = Setting::new("max_entry_size", 1 << 20);
+    /// Disk space to keep free, in bytes. Below it, the node [rejects writes](../operations/troubleshooting.md). Strongroom only
+    DISK_RESERVE = Setting::described("disk_reserve", "2% of the disk, between 96 MiB and 1 GiB");
+    /// Join as a non-voter. Afterwards, use `operator raft promote` and `demote`
+    RETRY_JOIN_AS_NON_VOTER: bool = Setting::new("retry_join_as_non_voter", false).env("RAFT_RETRY_JOIN_AS_NON_VOTER");
+    /// Avoid leadership while another voter can lead: the node is never the target of a transfer, waits 10 election timeouts before it
+    /// campaigns, and transfers leadership if elected
+    LEADER_INELIGIBLE: bool = Setting::new("leader_ineligible", false);
+    /// [Leave the cluster](../operations/membership.md) at every graceful shutdown, and rejoin at the next start
+    LEAVE_ON_SHUTDOWN: bool = Setting::new("leave_on_shutdown", false);
+    /// Version, such as `1.2.3`, that this node reports for automated upgrades
+    AUTOPILOT_UPGRADE_VERSION = Setting::described("autopilot_upgrade_version", "the server's version");
+    /// Redundancy zone of this node. One node in each zone is a voter, and the others are non-voting standbys
+    AUTOPILOT_REDUNDANCY_ZONE = Setting::described("autopilot_redundancy_zone", "none");
+    /// How often the leader polls the state of the other nodes; at most `1h`
+    AUTOPILOT_UPDATE_INTERVAL = Setting::described("autopilot_update_interval", "0.2s");
+    /// Minimum time between two membership changes by autopilot; at most `1h`
+    AUTOPILOT_RECONCILE_INTERVAL = Setting::described("autopilot_reconcile_interval", "0");
+    /// How often the node checks whether to take a Raft snapshot, 5ms to 24h. Each wait is random, between one and two times this value
+    SNAPSHOT_INTERVAL: Duration = Setting::new("snapshot_interval", SnapshotOptions::DEFAULT.interval);
+    /// Number of log entries since the last Raft snapshot that triggers a new one. 256 MiB of log always triggers one
+    SNAPSHOT_THRESHOLD: u64 = Setting::new("snapshot_threshold", SnapshotOptions::DEFAULT.threshold);
+    /// Number of log entries to keep after a Raft snapshot. A node that is further behind receives the snapshot. The default is capped at
+    /// 128 MiB; an explicit value is not
+    TRAILING_LOGS: u64 = Setting::new("trailing_logs", SnapshotOptions::DEFAULT.trailing_logs);
+    /// How often the node [verifies its data](../operations/integrity.md) and state digests are compared; 1s to 8760h, or 0 to disable.
+    /// Strongroom only
+    SCRUB_INTERVAL = Setting::described("scrub_interval", "24h");
+    /// Read rate limit of a periodic scrub, in bytes per second; at least 65536, or 0 for no limit. Strongroom only
+    SCRUB_RATE: u64 = Setting::new("scrub_rate", ScrubOptions::DEFAULT.bytes_per_second);
+    /// Legacy form of the top-level `api_addr`, which takes precedence
+    REDIRECT_ADDR = Setting::described("redirect_addr", "none");
+    /// Older name of `redirect_addr`
+    ADVERTISE_ADDR = Setting::described("advertise_addr", "none");
+    /// Legacy form of the top-level `cluster_addr`, which takes precedence
+    CLUSTER_ADDR = Setting::described("cluster_addr", "none");
+}
+
+settings! {
+    retry_join_table:
+    /// API address of a cluster node, which need not be the leader
+    LEADER_API_ADDR = Setting::described("leader_api_addr", "none");
+    /// Discovery configuration, instead of `leader_api_addr`; see below
+    AUTO_JOIN = Setting::described("auto_join", "none");
+    /// URL scheme of discovered nodes: `http` or `https`
+    AUTO_JOIN_SCHEME: &str = Setting::new("auto_join_scheme", "https");
+    /// API port of discovered nodes
+    AUTO_JOIN_PORT: u16 = Setting::new("auto_join_port", 8200);
+    /// PEM file with the CA certificate to verify the remote node with
+    LEADER_CA_CERT_FILE = Setting::described("leader_ca_cert_file", "the system's CAs");
+    /// CA certificate as PEM text, instead of `leader_ca_cert_file`
+    LEADER_CA_CERT = Setting::described("leader_ca_cert", "none");
+    /// PEM file with the client certificate to present to the remote node
+    LEADER_CLIENT_CERT_FILE = Setting::described("leader_client_cert_file", "none");
+    /// Client certificate as PEM text, instead of `leader_client_cert_file`
+    LEADER_CLIENT_CERT = Setting::described("leader_client_cert", "none");
+    /// PEM file with the private key of the client certificate
+    LEADER_CLIENT_KEY_FILE = Setting::described("leader_client_key_file", "none");
+    /// Private key as PEM text, instead of `leader_client_key_file`
+    LEADER_CLIENT_KEY = Setting::described("leader_client_key", "none");
+    /// Name to verify the remote node's certificate against; `*.example.com` requires that wildcard
+    LEADER_TLS_SERVERNAME = Setting::described("leader_tls_servername", "the host in the URL");
+}
+
+/// Where a made-up name is kept, as in Vault.
+const NODE_ID_FILE: &str = "node-id";
+const MAX_NODE_ID: usize = 256;
+/// The storage that is gone when the server ends.
+const IN_MEMORY: &str = "inmem";
+const SHORTEST_INTERVAL: Duration = Duration::from_millis(5);
+const LONGEST_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// Autopilot that looks less often looks at nothing.
+const LONGEST_LOOK: Duration = Duration::from_secs(3600);
+const SCRUB_INTERVALS: RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(8760 * 3600);
+const SLOWEST_SCRUB: u64 = 64 << 10;
+/// Peers refuse larger frames.
+const LARGEST_ENTRY: u64 = 4 << 20;
+
+impl RaftStorage {
+    /// Keeps a made-up name in the data directory, which is created if need be, for the next start.
+    ///
+    /// # Errors
+    /// The directory or the file cannot be written.
+    pub fn keep_node_id(&self) -> std::io::Result<()> {
+        use std::{
+            io::Write as _,
+            os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+        };
+        if !self.node_id_is_new {
+            return Ok(());
+        }
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.path)?;
+        let mut file = std::fs::OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(self.path.join(NODE_ID_FILE))?;
+        file.write_all(self.node_id.as_bytes())?;
+        file.sync_all()
+    }
+}
+
+/// The node's own addresses, where the storage block has them.
+#[derive(Default)]
+pub(super) struct Advertised {
+    pub(super) api_addr: Option<Located<String>>,
+    pub(super) cluster_addr: Option<Located<String>>,
+}
+
+/// The one storage block.
+pub(super) fn check(
+    top: &mut Section,
+    advertised: &mut Advertised,
+    report: &mut Report,
+) -> Option<RaftStorage> {
+    let mut blocks = top.take_labelled("storage", report).into_iter();
+    let Some(block) = blocks.next() else {
+        report.problem(&Origin::Whole, "no storage \"raft\" is configured");
+        return None;
+    };
+    for extra in blocks {
+        report.problem(&extra.at, "storage is configured twice");
+    }
+    // What Vault's first lessons use.
+    if block.label == "file" {
+        report.warn(
+            &block.at,
+            "storage \"file\" is treated as a single-node storage \"raft\" cluster in path; existing Vault data in that directory is not \
+             read",
+        );
+    } else if block.label == IN_MEMORY {
+        report.warn(
+            &block.at,
+            "storage \"inmem\" is for testing only: all data is lost when the server stops",
+        );
+    } else if block.label != "raft" {
+        let hint = if known::OTHER_STORAGES.contains(&block.label.as_str()) {
+            "is not supported, and its data cannot be read in place. To migrate: replace this block with storage \"raft\" { path = \"…\" } \
+             on an empty directory, run `strongroom operator init`, then copy from the running Vault with `strongroom migrate \
+             -from=URL` (docs/start/migrate.md), or import a Raft snapshot (docs/start/import.md)"
+        } else {
+            "is not a known storage type; use storage \"raft\""
+        };
+        report.problem(&block.at, format!("storage {:?} {hint}", block.label));
+        return None;
+    }
+    raft(top, block, advertised, report)
+}
+
+fn raft(
+    top: &Section,
+    block: Labelled,
+    advertised: &mut Advertised,
+    report: &mut Report,
+) -> Option<RaftStorage> {
+    let temporary = block.label == IN_MEMORY;
+    let title = format!("storage {:?}", block.label);
+    let mut section = top.inner(title, block.at, block.entries);
+    let path = if temporary {
+        Some(PathBuf::new())
+    } else {
+        data_path(&mut section, report)
+    };
+    let kept_in = path.as_deref().filter(|_| !temporary);
+    let node_id = match node_id(&mut section, kept_in, report) {
+        None if temporary => Some((uuid::Uuid::new_v4().to_string(), false)),
+        found => found,
+    };
+    let multiplier = section
+        .take_number(PERFORMANCE_MULTIPLIER, 0..=10, report)
+        .filter(|multiplier| *multiplier != 0)
+        .unwrap_or(PERFORMANCE_MULTIPLIER.default);
+    let snapshots = snapshots(&mut section, report);
+    let scrub = scrub(&mut section, report);
+    let max_entry_size = section
+        .take_number(MAX_ENTRY_SIZE, 0..=LARGEST_ENTRY, report)
+        .filter(|size| *size != 0)
+        .unwrap_or(MAX_ENTRY_SIZE.default);
+    let disk_reserve = section
+        .take_number(DISK_RESERVE, 0..=u64::MAX, report)
+        .filter(|reserve| *reserve != 0);
+    let non_voter = section.take_flag(RETRY_JOIN_AS_NON_VOTER, report);
+    let leader_ineligible = section.take_flag(LEADER_INELIGIBLE, report);
+    let leave_on_shutdown = section.take_flag(LEAVE_ON_SHUTDOWN, report);
+    let upgrade_version = upgrade_version(&mut section, report);
+    let redundancy_zone = redundancy_zone(&mut section, report);
+    let update = interval(&mut section, AUTOPILOT_UPDATE_INTERVAL, report);
+    let reconcile = interval(&mut section, AUTOPILOT_RECONCILE_INTERVAL, report);
+    let retry_join: Vec<RetryJoin> = section
+        .take_blocks("retry_join", report)
+        .into_iter()
+        .filter_map(|join| retry_join(top.inner("retry_join", join.at, join.value), report))
+        .collect();
+    let redirect_addr = section.take_string(REDIRECT_ADDR, report);
+    *advertised = Advertised {
+        api_addr: redirect_addr.or(section.take_string(ADVERTISE_ADDR, report)),
+        cluster_addr: section.take_string(CLUSTER_ADDR, report),
+    };
+    section.finish(known::STORAGE, report);
+    let (node_id, node_id_is_new) = node_id?;
+    Some(RaftStorage {
+        path: path?,
+        temporary,
+        node_id,
+        node_id_is_new,
+        performance_multiplier: u32::try_from(multiplier).unwrap_or(u32::MAX),
+        max_entry_size: usize::try_from(max_entry_size).unwrap_or(usize::MAX),
+        disk_reserve,
+        snapshots,
+        scrub,
+        retry_join,
+        retry_join_as_non_voter: non_voter,
+        leader_ineligible,
+        leave_on_shutdown,
+        autopilot_upgrade_version: upgrade_version,
+        autopilot_redundancy_zone: redundancy_zone,
+        autopilot_update_interval: update,
+        autopilot_reconcile_interval: reconcile,
+    })
+}
+
+/// When to take snapshots and how much log to keep.
+fn snapshots(section: &mut Section, report: &mut Report) -> SnapshotOptions {
+    let mut options = SnapshotOptions {
+        interval: SNAPSHOT_INTERVAL.default,
+        trailing_logs: TRAILING_LOGS.default,
+        ..SnapshotOptions::DEFAULT
+    };
+    let threshold = section.take_number(SNAPSHOT_THRESHOLD, 0..=u64::MAX, report);
+    options.threshold = threshold.unwrap_or(SNAPSHOT_THRESHOLD.default);
+    if let Some(entries) = section.take_number(TRAILING_LOGS, 0..=u64::MAX, report) {
+        options.trailing_logs = entries;
+        // Who asks for a number of entries gets them, whatever they weigh.
+        options.trailing_bytes = u64::MAX;
+    }
+    if let Some(interval) = section.take_duration(SNAPSHOT_INTERVAL, report) {
+        if (SHORTEST_INTERVAL..=LONGEST_INTERVAL).contains(&interval.value) {
+            options.interval = interval.value;
+        } else {
+            let what = "snapshot_interval must be from 5ms to 24h";
+            report.problem(&interval.at, format!("{}: {what}", section.title));
+        }
+    }
+    options
+}
+
+fn scrub(section: &mut Section, report: &mut Report) -> ScrubOptions {
+    let mut options = ScrubOptions::DEFAULT;
+    if let Some(interval) = section.take_duration(SCRUB_INTERVAL, report) {
+        options.interval = Some(interval.value).filter(|interval| !interval.is_zero());
+        if options
+            .interval
+            .is_some_and(|it| !SCRUB_INTERVALS.contains(&it))
+        {
+            let what = "scrub_interval must be from 1s to 8760h, or 0";
+            report.problem(&interval.at, format!("{}: {what}", section.title));
+        }
+    }
+    if let Some(rate) = section.take_number(SCRUB_RATE, 0..=u64::MAX, report) {
+        options.bytes_per_second = rate;
+        if (1..SLOWEST_SCRUB).contains(&rate) {
+            let what = "scrub_rate is in bytes per second, and must be at least 65536, or 0";
+            report.problem(&section.at, format!("{}: {what}", section.title));
+        }
+    }
+    options
+}
+
+fn upgrade_version(section: &mut Section, report: &mut Report) -> String {
+    let Some(found) = section.take_string(AUTOPILOT_UPGRADE_VERSION, report) else {
+        return String::new();
+    };
+    if semver::Version::parse(&found.value).is_err() {
+        report.problem(
+            &found.at,
+            format!(
+                "{}: autopilot_upgrade_version must be a version such as \"1.2.3\"",
+                section.title
+            ),
+        );
+    }
+    found.value
+}
+
+fn redundancy_zone(section: &mut Section, report: &mut Report) -> String {
+    let Some(found) = section.take_string(AUTOPILOT_REDUNDANCY_ZONE, report) else {
+        return String::new();
+    };
+    if let Err(why) = checked_name(&found.value) {
+        report.problem(
+            &found.at,
+            format!("{}: autopilot_redundancy_zone {why}", section.title),
+        );
+    }
+    found.value
+}
+
+/// 0 is as good as absent, as in Vault.
+fn interval(section: &mut Section, setting: Setting, report: &mut Report) -> Option<Duration> {
+    let found = section.take_duration(setting, report)?;
+    if found.value > LONGEST_LOOK {
+        report.problem(
+            &found.at,
+            format!("{}: {} must be at most 1h", section.title, setting.key),
+        );
+    }
+    Some(found.value).filter(|interval| !interval.is_zero())
+}
+
+fn data_path(section: &mut Section, report: &mut Report) -> Option<PathBuf> {
+    let Some(found) = section.take_string(PATH, report) else {
+        report.problem(
+            &section.at,
+            format!("{}: path must be set to the data directory", section.title),
+        );
+        return None;
+    };
+    let path = PathBuf::from(&found.value);
+    if path.exists() && !path.is_dir() {
+        report.problem(
+            &found.at,
+            format!("{}: path is not a directory", section.title),
+        );
+        return None;
+    }
+    Some(path)
+}
+
+/// The name and whether it was generated just now.
+fn node_id(
+    section: &mut Section,
+    data_dir: Option<&Path>,
+    report: &mut Report,
+) -> Option<(String, bool)> {
+    if let Some(found) = section.take_string(NODE_ID, report) {
+        if let Err(why) = checked_name(&found.value) {
+            report.problem(&found.at, format!("{}: node_id {why}", section.title));
+            return None;
+        }
+        return Some((found.value, false));
+    }
+    let kept_in = data_dir?.join(NODE_ID_FILE);
+    match std::fs::read_to_string(&kept_in) {
+        Ok(text) if checked_name(text.trim()).is_ok() => Some((text.trim().to_owned(), false)),
+        Ok(_) => {
+            report.problem(
+                &section.at,
+                format!(
+                    "{}: node_id is not set, and {} contains no valid node ID",
+                    section.title,
+                    kept_in.display()
+                ),
+            );
+            None
+        }
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            Some((uuid::Uuid::new_v4().to_string(), true))
+        }
+        Err(error) => {
+            report.problem(
+                &section.at,
+                format!(
+                    "{}: node_id is not set, and {} cannot be read: {error}",
+                    section.title,
+                    kept_in.display()
+                ),
+            );
+            None
+        }
+    }
+}
+
+fn checked_name(name: &str) -> Result<(), &'static str> {
+    if name.is_empty() || name.len() > MAX_NODE_ID {
+        return Err("must be 1 to 256 characters long");
+    }
+    if name.chars().any(|c| c.is_control() || c.is_whitespace()) {
+        return Err("must not contain spaces or control characters");
+    }
+    Ok(())
+}
+
+fn retry_join(mut section: Section, report: &mut Report) -> Option<RetryJoin> {
+    let before = report.problems.len();
+    let peers = peers(&mut section, report);
+    let mut tls = join_tls(&mut section, report);
+    section.finish(&[], report);
+    if report.problems.len() > before {
+        return None;
+    }
+    if let Some(Peers::Discovered { provider, .. }) = &peers
+        && let Provider::Dns(name) = &**provider
+    {
+        tls.server_name.get_or_insert_with(|| name.clone());
+    }
+    Some(RetryJoin { peers: peers?, tls })
+}
+
+fn peers(section: &mut Section, report: &mut Report) -> Option<Peers> {
+    let address = section.take_string(LEADER_API_ADDR, report);
+    let auto_join = section.take_text(AUTO_JOIN, report);
+    let scheme = section.take_string(AUTO_JOIN_SCHEME, report);
+    if let Some(scheme) = &scheme
+        && !["http", "https"].contains(&scheme.value.as_str())
+    {
+        report.problem(
+            &scheme.at,
+            "retry_join: auto_join_scheme must be http or https",
+        );
+    }
+    let scheme = scheme.map_or_else(|| AUTO_JOIN_SCHEME.default.to_owned(), |found| found.value);
+    let port = section.take_number(AUTO_JOIN_PORT, 1..=u16::MAX.into(), report);
+    let port = port
+        .and_then(|port| port.try_into().ok())
+        .unwrap_or(AUTO_JOIN_PORT.default);
+    let (at, why) = match (&address, &auto_join) {
+        (Some(found), None) => match expanded(&found.value, NodeUrl::parse) {
+            Ok(url) => return Some(Peers::Listed(url.to_string())),
+            Err(why) => (&found.at, format!("leader_api_addr {why}")),
+        },
+        (None, Some(found)) => match Provider::parse(&found.value) {
+            Ok(provider) => {
+                return Some(Peers::Discovered {
+                    provider: provider.into(),
+                    scheme,
+                    port,
+                });
+            }
+            Err(why) => (&found.at, format!("auto_join: {why}")),
+        },
+        _ => (
+            &section.at,
+            "either leader_api_addr or auto_join must be set".to_owned(),
+        ),
+    };
+    report.problem(at, format!("retry_join: {why}"));
+    None
+}
+
+/// Files or PEM text for each of the three, not both.
+fn join_tls(section: &mut Section, report: &mut Report) -> TlsParameters {
+    let server_name = section.take_string(LEADER_TLS_SERVERNAME, report);
+    // Only a warning: a node that has joined does not use it any more.
+    if let Some(name) = &server_name
+        && let Err(error) = ServerVerifier::server_name(&name.value)
+    {
+        report.warn(
+            &name.at,
+            format!("retry_join: leader_tls_servername: {error}"),
+        );
+    }
+    let server_name = server_name.map(|name| name.value);
+    let ca = pem_setting(section, LEADER_CA_CERT, LEADER_CA_CERT_FILE, report);
+    let cert = pem_setting(section, LEADER_CLIENT_CERT, LEADER_CLIENT_CERT_FILE, report);
+    let key = pem_setting(section, LEADER_CLIENT_KEY, LEADER_CLIENT_KEY_FILE, report);
+    let mut tls = TlsParameters {
+        server_name,
+        ..TlsParameters::default()
+    };
+    if let Some(ca) = &ca {
+        tls.ca = Some(ca.value.clone());
+        report_pem(tls.check(), &ca.at, report);
+    }
+    match (cert, key) {
+        (Some(cert), Some(key)) => {
+            tls.client = Some((cert.value, key.value));
+            report_pem(tls.check(), &cert.at, report);
+        }
+        (None, None) => {}
+        (Some(alone), None) | (None, Some(alone)) => report.problem(
+            &alone.at,
+            "retry_join: leader_client_cert and leader_client_key (or their files) must be set together",
+        ),
+    }
+    tls
+}
+
+fn report_pem(checked: Result<(), strongroom_client::TlsError>, at: &Origin, report: &mut Report) {
+    if let Err(error) = checked {
+        report.problem(at, format!("retry_join: {}", chain(&error)));
+    }
+}
+
+fn pem_setting(
+    section: &mut Section,
+    as_text: Setting,
+    as_file: Setting,
+    report: &mut Report,
+) -> Option<Located<Pem>> {
+    let inline = section
+        .take_text(as_text, report)
+        .filter(|text| !text.value.is_empty());
+    let file = section.take_string(as_file, report);
+    match (inline, file) {
+        (Some(inline), None) => {
+            let bytes = Zeroizing::new(inline.value.as_bytes().to_vec());
+            Some(Located::new(Pem::Inline(bytes.into()), inline.at))
+        }
+        (None, Some(file)) => Some(Located::new(Pem::File(file.value.into()), file.at)),
+        (None, None) => None,
+        (Some(_), Some(file)) => {
+            report.problem(
+                &file.at,
+                format!(
+                    "retry_join: set {} or {}, not both",
+                    as_text.key, as_file.key
+                ),
+            );
+            None
+        }
+    }
+}

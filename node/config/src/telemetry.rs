@@ -1,0 +1,154 @@
+//! `telemetry`, at the top and in a listener.
+
+use std::time::Duration;
+
+use strongroom_core::MetricsAccess;
+
+use super::{
+    known,
+    report::Report,
+    section::Section,
+    setting::{Setting, settings},
+    values::{parse_duration, parse_number},
+};
+
+settings! {
+    table:
+    /// 0 disables the Prometheus format. With any other value, series are kept until the process exits
+    PROMETHEUS_RETENTION_TIME: Duration = Setting::new("prometheus_retention_time", Duration::from_secs(24 * 3600));
+    /// Prefix of the Vault-compatible metric names
+    METRICS_PREFIX: &str = Setting::new("metrics_prefix", "vault");
+    /// Add a `host` label to every series
+    ENABLE_HOSTNAME_LABEL: bool = Setting::new("enable_hostname_label", false);
+    /// Metric names never include the host name; `false` is ignored with a warning
+    DISABLE_HOSTNAME: bool = Setting::new("disable_hostname", true);
+    /// Pause between two collections of the usage gauges, such as tokens by policy and KV secrets by mount. `none` or 0 disables them
+    USAGE_GAUGE_PERIOD: Duration = Setting::new("usage_gauge_period", Duration::from_secs(600));
+    /// Series of one usage gauge that keep their labels. The smaller ones are added up in one more series
+    MAXIMUM_GAUGE_CARDINALITY: usize = Setting::new("maximum_gauge_cardinality", 500);
+}
+
+settings! {
+    listener_table:
+    /// Allow `sys/metrics` to be read without a token
+    UNAUTHENTICATED_METRICS_ACCESS: bool = Setting::new("unauthenticated_metrics_access", false);
+    /// Reject all requests for `sys/metrics`
+    DISALLOW_METRICS: bool = Setting::new("disallow_metrics", false);
+}
+
+/// `telemetry` at the top.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Telemetry {
+    /// Whether `sys/metrics` speaks Prometheus's format: a retention time of zero turns it off.
+    pub prometheus: bool,
+    /// First part of the names that are Vault's.
+    pub metrics_prefix: String,
+    /// Every series carries the machine's name.
+    pub enable_hostname_label: bool,
+    /// The pause between two collections of the usage gauges; `None` disables them.
+    pub usage_gauge_period: Option<Duration>,
+    /// Series of one usage gauge that keep their labels.
+    pub maximum_gauge_cardinality: usize,
+}
+
+impl Default for Telemetry {
+    fn default() -> Self {
+        Self {
+            prometheus: !PROMETHEUS_RETENTION_TIME.default.is_zero(),
+            metrics_prefix: METRICS_PREFIX.default.to_owned(),
+            enable_hostname_label: ENABLE_HOSTNAME_LABEL.default,
+            usage_gauge_period: Some(USAGE_GAUGE_PERIOD.default),
+            maximum_gauge_cardinality: MAXIMUM_GAUGE_CARDINALITY.default,
+        }
+    }
+}
+
+/// The one `telemetry` block; without it everything is as Vault's defaults have it.
+pub(super) fn check(top: &mut Section, report: &mut Report) -> Telemetry {
+    let mut telemetry = Telemetry::default();
+    let mut blocks = top.take_blocks("telemetry", report).into_iter();
+    let Some(block) = blocks.next() else {
+        return telemetry;
+    };
+    for extra in blocks {
+        report.problem(&extra.at, "telemetry is configured twice");
+    }
+    let mut section = top.inner("telemetry", block.at, block.value);
+    if let Some(retention) = section.take_duration(PROMETHEUS_RETENTION_TIME, report) {
+        // How long a series outlives its last change: here for as long as the process, so only "not at all" counts.
+        telemetry.prometheus = retention.value > Duration::ZERO;
+    }
+    if let Some(prefix) = section.take_string(METRICS_PREFIX, report) {
+        let fits = |c: char| c.is_ascii_alphanumeric() || c == '_';
+        if prefix.value.chars().all(fits) {
+            telemetry.metrics_prefix = prefix.value;
+        } else {
+            report.problem(
+                &prefix.at,
+                "telemetry: metrics_prefix can contain only letters, digits and underscores",
+            );
+        }
+    }
+    telemetry.enable_hostname_label = section.take_flag(ENABLE_HOSTNAME_LABEL, report);
+    let at = section.at.clone();
+    if !section.take_flag(DISABLE_HOSTNAME, report) {
+        report.warn(
+            &at,
+            "telemetry: disable_hostname = false has no effect: metric names never include the host name; set enable_hostname_label",
+        );
+    }
+    take_usage_gauges(&mut section, &mut telemetry, report);
+    section.finish(known::TELEMETRY, report);
+    telemetry
+}
+
+/// Version 0.1.0 starts with any value of these settings, so an invalid one is only a warning.
+fn take_usage_gauges(section: &mut Section, telemetry: &mut Telemetry, report: &mut Report) {
+    if let Some(text) = section.take_string(USAGE_GAUGE_PERIOD, report) {
+        match parse_duration(&text.value) {
+            Some(period) => telemetry.usage_gauge_period = (!period.is_zero()).then_some(period),
+            None if text.value == "none" => telemetry.usage_gauge_period = None,
+            None => report.warn(
+                &text.at,
+                "telemetry: usage_gauge_period must be a duration such as \"10m\", or \"none\"; the default is used",
+            ),
+        }
+    }
+    if let Some(text) = section.take_string(MAXIMUM_GAUGE_CARDINALITY, report) {
+        match parse_number(&text.value).and_then(|number| usize::try_from(number).ok()) {
+            // The default, as in Vault.
+            Some(0) => {}
+            Some(number) => telemetry.maximum_gauge_cardinality = number,
+            None => report.warn(
+                &text.at,
+                "telemetry: maximum_gauge_cardinality must be a whole number; the default is used",
+            ),
+        }
+    }
+}
+
+/// `telemetry` in a listener.
+pub(super) fn listener(listener: &mut Section, report: &mut Report) -> MetricsAccess {
+    let mut access = MetricsAccess::default();
+    for block in listener.take_blocks("telemetry", report) {
+        let title = format!("{}: telemetry", listener.title);
+        let mut section = listener.inner(title, block.at, block.value);
+        let open = section.take_flag(UNAUTHENTICATED_METRICS_ACCESS, report);
+        let closed = section.take_flag(DISALLOW_METRICS, report);
+        if open && closed {
+            report.problem(
+                &section.at,
+                format!(
+                    "{}: unauthenticated_metrics_access and disallow_metrics are mutually exclusive",
+                    section.title
+                ),
+            );
+        } else if closed {
+            access = MetricsAccess::Nobody;
+        } else if open {
+            access = MetricsAccess::Everybody;
+        }
+        section.finish(&[], report);
+    }
+    access
+}

@@ -1,0 +1,194 @@
+//! `seal "transit"`: the seal key is encrypted by a key of another cluster's transit engine.
+//!
+//! Invariants
+//! - The token is in no message.
+//! - A token in a file is read again for every request: another program may renew it.
+//!
+//! Source: Vault's seal of that name, whose settings and variables are taken.
+
+use std::path::{Path, PathBuf};
+
+use strongroom_client::{Pem, TlsParameters};
+use strongroom_kit::encoding;
+use zeroize::Zeroizing;
+
+use super::{
+    seal::{Reader, secret_file},
+    section::Located,
+    setting::{Setting, settings},
+};
+
+settings! {
+    table:
+    /// Address of the transit server, `https://host:port`
+    ADDRESS = Setting::described("address", "required").client_env("ADDR");
+    /// Token for the transit server, or `file://PATH` or `env://NAME`. A file is reread for every request
+    TOKEN = Setting::described("token", "required").client_env("TOKEN");
+    /// Name of the transit key
+    KEY_NAME = Setting::described("key_name", "required").env("TRANSIT_SEAL_KEY_NAME");
+    /// Mount path of the transit engine
+    MOUNT_PATH = Setting::described("mount_path", "required").env("TRANSIT_SEAL_MOUNT_PATH");
+    /// Namespace of the transit engine
+    NAMESPACE = Setting::described("namespace", "the root namespace").client_env("NAMESPACE");
+    /// Do not renew the token, for example because Vault Agent does
+    DISABLE_RENEWAL: bool = Setting::new("disable_renewal", false).env("TRANSIT_SEAL_DISABLE_RENEWAL");
+    /// PEM file with the CA certificate to verify the transit server with
+    TLS_CA_CERT = Setting::described("tls_ca_cert", "the system's CAs").client_env("CACERT");
+    /// PEM file with the client certificate to present to the transit server
+    TLS_CLIENT_CERT = Setting::described("tls_client_cert", "none").client_env("CLIENT_CERT");
+    /// PEM file with the private key of the client certificate
+    TLS_CLIENT_KEY = Setting::described("tls_client_key", "none").client_env("CLIENT_KEY");
+    /// Name to verify the transit server's certificate against
+    TLS_SERVER_NAME = Setting::described("tls_server_name", "the host in `address`").client_env("TLS_SERVER_NAME");
+    /// Do not verify the transit server's certificate. Insecure
+    TLS_SKIP_VERIFY: bool = Setting::new("tls_skip_verify", false).client_env("SKIP_VERIFY");
+}
+
+/// See the module's description.
+#[derive(Debug, PartialEq)]
+pub struct TransitSeal {
+    /// `https://host:port`.
+    pub address: String,
+    pub token: Token,
+    /// Name of the key.
+    pub key_name: String,
+    /// Where the engine is mounted, without slashes around it.
+    pub mount_path: String,
+    /// Empty: the root namespace.
+    pub namespace: String,
+    pub tls: TlsParameters,
+    /// Whether this node renews the token.
+    pub renews: bool,
+}
+
+/// What this node shows to the other cluster.
+#[derive(PartialEq)]
+pub enum Token {
+    Given(Zeroizing<String>),
+    File(PathBuf),
+}
+
+/// Leaves the token out.
+impl std::fmt::Debug for Token {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Given(_) => f.write_str("Given(..)"),
+            Self::File(path) => write!(f, "{}", path.display()),
+        }
+    }
+}
+
+impl Token {
+    fn given(text: &str) -> Self {
+        Self::Given(Zeroizing::new(encoding::trimmed(text).to_owned()))
+    }
+
+    /// The token as of now.
+    pub fn get(&self) -> Result<Zeroizing<String>, String> {
+        match self {
+            Self::Given(token) => Ok(token.clone()),
+            Self::File(path) => {
+                let bytes = secret_file(TOKEN.key, path)?;
+                let text = std::str::from_utf8(&bytes).map(encoding::trimmed);
+                match text {
+                    Ok(token) if !token.is_empty() => Ok(Zeroizing::new(token.to_owned())),
+                    Ok(_) | Err(_) => Err(format!("token: {} contains no token", path.display())),
+                }
+            }
+        }
+    }
+}
+
+pub(super) fn check(mut reader: Reader<'_>) -> Option<TransitSeal> {
+    let problems = reader.report.problems.len();
+    let key_name = reader.required(KEY_NAME);
+    let mount_path = reader.required(MOUNT_PATH);
+    let disable_renewal = reader.flag(DISABLE_RENEWAL);
+    let address = reader.required(ADDRESS);
+    let is_url = |text: &str| {
+        let rest = text
+            .strip_prefix("https://")
+            .or_else(|| text.strip_prefix("http://"));
+        rest.is_some_and(|rest| !rest.is_empty())
+    };
+    if let Some(address) = address.as_ref().filter(|address| !is_url(&address.value)) {
+        reader.problem(&address.at, "address must begin with https:// or http://");
+    }
+    let token = token(&mut reader);
+    let namespace = reader.text(NAMESPACE);
+    let mut file = |setting: Setting| {
+        let path = reader.text(setting)?;
+        Some(Located::new(Pem::File(path.value.into()), path.at))
+    };
+    let ca = file(TLS_CA_CERT);
+    let client = (file(TLS_CLIENT_CERT), file(TLS_CLIENT_KEY));
+    let at = reader.section.at.clone();
+    let client = match client {
+        (Some(cert), Some(key)) => Some((cert.value, key.value)),
+        (None, None) => None,
+        (Some(alone), None) | (None, Some(alone)) => {
+            let what = "tls_client_cert and tls_client_key must be set together";
+            reader.problem(&alone.at, what);
+            None
+        }
+    };
+    let tls = TlsParameters {
+        ca: ca.map(|ca| ca.value),
+        client,
+        server_name: reader.text(TLS_SERVER_NAME).map(|name| name.value),
+        skip_verify: reader.flag(TLS_SKIP_VERIFY),
+        ..TlsParameters::default()
+    };
+    if let Err(error) = tls.check() {
+        reader.problem(&at, error);
+    }
+    if tls.skip_verify {
+        reader.warn(
+            &at,
+            "tls_skip_verify: an attacker between this node and the transit server can obtain the seal key",
+        );
+    }
+    let failed = reader.report.problems.len() > problems;
+    reader.section.finish(&[], reader.report);
+    let seal = TransitSeal {
+        address: address?.value.trim_end_matches('/').to_owned(),
+        token: token?,
+        key_name: key_name?.value,
+        mount_path: mount_path?.value.trim_matches('/').to_owned(),
+        namespace: namespace.map_or_else(String::new, |name| name.value),
+        tls,
+        renews: !disable_renewal,
+    };
+    (!failed).then_some(seal)
+}
+
+/// The token itself, or where it is.
+fn token(reader: &mut Reader<'_>) -> Option<Token> {
+    let Some(found) = reader.secret(TOKEN) else {
+        let at = reader.section.at.clone();
+        reader.problem(
+            &at,
+            "token must be set (the token, or file://PATH, env://NAME)",
+        );
+        return None;
+    };
+    if let Some(path) = found.value.strip_prefix("file://") {
+        let token = Token::File(Path::new(path).to_owned());
+        if let Err(why) = token.get() {
+            // Whatever writes it may start later.
+            reader.warn(&found.at, why);
+        }
+        return Some(token);
+    }
+    let Some(name) = found.value.strip_prefix("env://") else {
+        return Some(Token::given(&found.value));
+    };
+    match reader.section.environment.get(name) {
+        Some(token) => Some(Token::given(&Zeroizing::new(token))),
+        None => {
+            let what = format!("token: the environment variable {name} is not set");
+            reader.problem(&found.at, what);
+            None
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! `listener "unix"`: the socket's path, mode and owner. Its settings for requests are those of `listener "tcp"`.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    path::PathBuf,
+};
+
+use super::{
+    Listener,
+    report::Report,
+    section::Section,
+    setting::{Setting, settings},
+};
+
+settings! {
+    table:
+    /// Path of the socket. Its directory must exist
+    ADDRESS: &str = Setting::new("address", "/run/vault.sock");
+    /// Permissions of the socket, in octal, such as `"660"`. Clients need write permission
+    SOCKET_MODE = Setting::described("socket_mode", "set by the umask").verbatim();
+    /// Owner of the socket: a numeric ID, or a name in `/etc/passwd`
+    SOCKET_USER = Setting::described("socket_user", "that of the server process");
+    /// Group of the socket: a numeric ID, or a name in `/etc/group`
+    SOCKET_GROUP = Setting::described("socket_group", "that of the server process");
+}
+
+/// Bytes of `sun_path`, without its NUL. Source: unix(7).
+const MAX_PATH: usize = 107;
+
+/// One `listener "unix"`.
+#[derive(Clone, Debug)]
+pub struct UnixListener {
+    pub socket: SocketFile,
+    /// Limits and rules for requests. It has no TLS, and its addresses are [`UnixListener::CLIENT`].
+    pub http: Listener,
+}
+
+impl UnixListener {
+    /// The address that its clients are recorded with. Not a loopback address: what is bound to one must not work here.
+    pub const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+}
+
+/// Where a Unix socket is, and who may connect to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SocketFile {
+    pub path: PathBuf,
+    pub mode: Option<u32>,
+    pub user: Option<u32>,
+    pub group: Option<u32>,
+}
+
+pub(super) fn socket_file(section: &mut Section, report: &mut Report) -> SocketFile {
+    let path = parsed(section, ADDRESS, report, |path| {
+        let path = path.strip_prefix("unix://").unwrap_or(path);
+        if path.starts_with('@') {
+            Err("must be a path: an abstract socket has no permissions".to_owned())
+        } else if path.len() > MAX_PATH {
+            Err(format!("must not be longer than {MAX_PATH} bytes"))
+        } else {
+            Ok(PathBuf::from(path))
+        }
+    });
+    let mode = parsed(section, SOCKET_MODE, report, |mode| {
+        let mode = u32::from_str_radix(mode, 8).ok();
+        mode.filter(|mode| *mode <= 0o777)
+            .ok_or_else(|| "must be permissions in octal, such as \"660\"".to_owned())
+    });
+    SocketFile {
+        path: path.unwrap_or_else(|| ADDRESS.default.into()),
+        mode,
+        user: parsed(section, SOCKET_USER, report, |name| id(name, "/etc/passwd")),
+        group: parsed(section, SOCKET_GROUP, report, |name| id(name, "/etc/group")),
+    }
+}
+
+fn parsed<T>(
+    section: &mut Section,
+    setting: Setting<impl Copy>,
+    report: &mut Report,
+    parse: impl FnOnce(&str) -> Result<T, String>,
+) -> Option<T> {
+    let text = section.take_string(setting, report)?;
+    let problem = |why| {
+        report.problem(
+            &text.at,
+            format!("{}: {} {why}", section.title, setting.key),
+        )
+    };
+    parse(&text.value).map_err(problem).ok()
+}
+
+/// A numeric ID, or that of `name` in a file with lines of `name:password:ID:…`.
+fn id(name: &str, file: &str) -> Result<u32, String> {
+    if let Ok(id) = name.parse() {
+        return Ok(id);
+    }
+    let bytes = std::fs::read(file).unwrap_or_default();
+    let id = String::from_utf8_lossy(&bytes).lines().find_map(|line| {
+        let fields = line.strip_prefix(name)?.strip_prefix(':')?;
+        fields.split(':').nth(1)?.parse().ok()
+    });
+    id.ok_or_else(|| format!("{name:?} is not in {file}; use its numeric ID"))
+}

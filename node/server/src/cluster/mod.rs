@@ -1,0 +1,32 @@
+//! Into a cluster and out of it: created anew or from a snapshot, joined, left.
+
+pub(crate) mod backup_chain;
+pub mod candidate;
+pub mod format0;
+pub(crate) mod gate;
+pub mod init;
+pub(crate) mod join;
+pub(crate) mod leave;
+pub(crate) mod staging;
+
+use std::path::Path;
+
+use strongroom_raft::{Identity, OpenError, Stores};
+
+use crate::keys::bundle::SealBundle;
+
+/// Opens log and state off the async threads: recovery waits for the disk. Only an init that has not finished may create the log.
+pub(crate) async fn open_stores(dir: &Path, identity: &Identity) -> Result<Stores, OpenError> {
+    let (dir, identity) = (dir.to_owned(), identity.clone());
+    let open = move || {
+        if identity.raft_id == init::FIRST_RAFT_ID && !SealBundle::is_saved(&dir) {
+            Stores::open(&dir, &identity)
+        } else {
+            Stores::reopen_or_repair(&dir, &identity)
+        }
+    };
+    match tokio::task::spawn_blocking(open).await {
+        Ok(opened) => opened,
+        Err(panic) => std::panic::resume_unwind(panic.into_panic()),
+    }
+}

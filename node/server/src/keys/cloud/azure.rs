@@ -1,0 +1,123 @@
+//! `wrapkey` and `unwrapkey` of Azure Key Vault and Managed HSM, with RSA-OAEP-256.
+//!
+//! Source: Azure Key Vault REST API reference, version 7.4.
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL};
+use serde::Deserialize;
+use serde_json::json;
+use strongroom_cloud::azure::{Client, Credentials};
+use strongroom_config::{AzureKey, CloudSeal};
+use strongroom_kit::{Secret, Text, encoding, remote::Response};
+use strongroom_seal::hsm::Encrypted;
+use zeroize::Zeroizing;
+
+use super::{
+    INVALID_RECORD, MALFORMED, describe, error_code, is_segment, now, parse, send_with_token,
+    with_secret,
+};
+
+pub(super) struct Azure<'a> {
+    pub(super) seal: &'a CloudSeal,
+    pub(super) key: &'a AzureKey,
+}
+
+#[derive(Deserialize)]
+struct KeyBundle {
+    key: JsonWebKey,
+}
+
+#[derive(Deserialize)]
+struct JsonWebKey {
+    kid: String,
+    kty: String,
+}
+
+#[derive(Deserialize)]
+struct OperationResult {
+    value: Secret,
+}
+
+impl Azure<'_> {
+    pub(super) async fn encrypt(&self, plaintext: &[u8]) -> Result<Encrypted, String> {
+        let name = &self.key.name;
+        let KeyBundle { key } = parse(&self.call(name, None).await?)?;
+        if !key.kty.starts_with("RSA") {
+            return Err("the key must be an RSA key".to_owned());
+        }
+        let (_, version) = split_version(&key.kid).ok_or(MALFORMED)?;
+        let path = format!("{name}/{version}/wrapkey");
+        let wrapped = self.operate(&path, plaintext).await?;
+        Ok(Encrypted {
+            key: format!("{}/{version}", self.seal.key_name()),
+            ciphertext: BASE64_URL.encode(&*wrapped),
+        })
+    }
+
+    /// Uses the recorded key and version in the configured vault.
+    pub(super) async fn decrypt(&self, encrypted: &Encrypted) -> Result<Text, String> {
+        let (name, version) = split_version(&encrypted.key).ok_or(INVALID_RECORD)?;
+        let wrapped = encoding::base64_url(&encrypted.ciphertext).map_err(|_| MALFORMED)?;
+        self.operate(&format!("{name}/{version}/unwrapkey"), &wrapped)
+            .await
+    }
+
+    /// Vault and OpenBao record only the key's version, and store the wrapped key as base64 text or as bytes.
+    pub(super) async fn decrypt_imported(
+        &self,
+        version: &str,
+        wrapped: &[u8],
+    ) -> Result<Text, String> {
+        if !is_segment(version) {
+            return Err(INVALID_RECORD.to_owned());
+        }
+        let text = str::from_utf8(wrapped).ok();
+        let decoded = text.and_then(|text| encoding::base64_url(text).ok());
+        let wrapped = decoded.as_deref().map_or(wrapped, Vec::as_slice);
+        let path = format!("{}/{version}/unwrapkey", self.key.name);
+        self.operate(&path, wrapped).await
+    }
+
+    async fn operate(&self, path: &str, value: &[u8]) -> Result<Text, String> {
+        let value = Zeroizing::new(BASE64_URL.encode(value));
+        let body = with_secret(&json!({ "alg": "RSA-OAEP-256" }), "value", &value);
+        let result: OperationResult = parse(&self.call(path, Some(body)).await?)?;
+        encoding::base64_url(result.value.reveal()).map_err(|_| MALFORMED.to_owned())
+    }
+
+    /// A successful response for `path` below `/keys/`.
+    async fn call(&self, path: &str, body: Option<Text>) -> Result<Response, String> {
+        let endpoint = self.seal.endpoint.as_ref().unwrap_or(&self.key.vault_url);
+        let url = format!("{endpoint}/keys/{path}?api-version=7.4");
+        let token = || async {
+            let defaults = Client {
+                authority: self.key.authority,
+                tenant_id: "",
+                client_id: "",
+            };
+            let credentials = Credentials::of_host(defaults, &|name| self.seal.variable(name))?;
+            credentials.access_token(&self.key.resource, now()).await
+        };
+        let response = Box::pin(send_with_token(&url, body, token)).await?;
+        if response.is_success() {
+            return Ok(response);
+        }
+        let code = error_code(&response, &["/error/innererror/code", "/error/code"]);
+        let cause = match code.as_str() {
+            "KeyDisabled" => Some("the key version is disabled"),
+            "ForbiddenByFirewall" | "ForbiddenByConnection" => {
+                Some("the vault's network rules deny access")
+            }
+            _ if response.status == 403 => Some(
+                "access is denied, or the key has expired; the seal needs the permissions get, wrapKey and unwrapKey",
+            ),
+            _ => None,
+        };
+        Err(describe(&response, &code, cause))
+    }
+}
+
+/// The name and the version in a key identifier, `https://VAULT/keys/NAME/VERSION`.
+fn split_version(identifier: &str) -> Option<(&str, &str)> {
+    let (name, version) = identifier.split_once("/keys/")?.1.split_once('/')?;
+    (is_segment(name) && is_segment(version)).then_some((name, version))
+}

@@ -1,0 +1,138 @@
+//! A node's active keys, and how it follows the cluster's rotations while it serves.
+//!
+//! The wrapped keys are rows of the replicated state ([`bundle`]), so the log says from where on new ones hold. Every node looks
+//! at them again and again, and at once when it meets something that only newer keys explain: a value of an unknown term, a
+//! write that was refused because it was encrypted by an old one.
+//!
+//! Invariants
+//! - A node never goes back to older keys, and never uses any that are not committed.
+//! - A node whose HSM does not open the newest keys has others answer its reads, and does not stay the leader.
+
+pub(crate) mod attempt;
+pub mod bundle;
+pub mod cloud;
+pub(crate) mod key_use;
+pub(crate) mod kms;
+pub(crate) mod replication;
+pub(crate) mod rows;
+pub mod seals;
+pub(crate) mod snapshot_keys;
+pub mod transit;
+pub mod wire;
+
+use std::{sync::Arc, time::Duration};
+
+use arc_swap::ArcSwap;
+use strongroom_base::errors::chain;
+use strongroom_core::ports::{BarrierError, KeysInUse, replication::DrRole};
+use strongroom_raft::Raft;
+use strongroom_seal::{
+    barrier::{Barrier, core_key},
+    hsm::Hsm,
+    keyring::Keyring,
+    wrap::SealWrapper,
+};
+use tokio::sync::{Notify, watch};
+
+use self::{
+    bundle::{KEYRING, SealBundle},
+    replication::ReplicationState,
+};
+
+/// How long a request waits for newer keys.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// See the module's description.
+pub(crate) struct Keys {
+    pub(crate) barrier: Arc<Barrier>,
+    pub(crate) wrapper: Arc<SealWrapper>,
+    raft: Raft,
+    /// What both work by.
+    in_use: watch::Sender<KeysInUse>,
+    /// The keyring's replication state, and how many keyrings with such a state have come before.
+    replication: ArcSwap<(Arc<ReplicationState>, u64)>,
+    /// Somebody waits for newer ones.
+    pub(crate) wanted: Notify,
+}
+
+impl Keys {
+    /// `keyring` is that of `bundle`, whose seal keys `hsm` has open.
+    pub(crate) fn new(raft: Raft, keyring: Keyring, hsm: &Hsm, bundle: &SealBundle) -> Self {
+        let in_use = in_use(&keyring, bundle);
+        Self {
+            replication: ArcSwap::from_pointee((
+                Arc::new(ReplicationState::or_fenced(&keyring)),
+                0,
+            )),
+            barrier: Arc::new(Barrier::new(keyring)),
+            wrapper: Arc::new(SealWrapper::new(hsm.bound_to(&bundle.config))),
+            raft,
+            in_use: watch::Sender::new(in_use),
+            wanted: Notify::new(),
+        }
+    }
+
+    /// What values are encrypted by from now on, or by something newer.
+    pub(crate) fn in_use(&self) -> KeysInUse {
+        *self.in_use.borrow()
+    }
+
+    /// As of [`Keys::in_use`] or later.
+    pub(crate) fn replication(&self) -> Arc<ReplicationState> {
+        Arc::clone(&self.replication.load().0)
+    }
+
+    /// See [`strongroom_core::ports::Barrier::dr_role`].
+    pub(crate) fn dr_role(&self) -> DrRole {
+        let (state, generation) = &**self.replication.load();
+        DrRole {
+            mode: state.mode,
+            generation: *generation,
+        }
+    }
+
+    /// See [`strongroom_core::ports::Barrier::catch_up`].
+    pub(crate) async fn catch_up(&self) -> Result<(), BarrierError> {
+        let stored = self.raft.mod_index(&core_key(KEYRING)).await;
+        let stored = stored.map_err(|error| BarrierError::HsmUnavailable(chain(&error)))?;
+        let Some(stored) = stored.filter(|stored| *stored > self.in_use().since) else {
+            return Ok(());
+        };
+        let mut known = self.in_use.subscribe();
+        self.wanted.notify_one();
+        let state = self.raft.state();
+        let newer = async {
+            tokio::select! {
+                _ = known.wait_for(|known| known.since >= stored) => {}
+                // These keys are not followed any more, and whatever uses them is superseded.
+                _ = state.restored(self.in_use().restores) => {}
+            }
+        };
+        match tokio::time::timeout(PATIENCE, newer).await {
+            Ok(()) => Ok(()),
+            Err(_) => Err(BarrierError::HsmUnavailable(
+                "the cluster's keys were rotated, and this node's HSM has not decrypted the new keys yet"
+                    .to_owned(),
+            )),
+        }
+    }
+
+    /// Works by `keyring`, that of `bundle`, from now on.
+    pub(crate) fn replace(&self, keyring: Keyring, bundle: &SealBundle) {
+        let in_use = in_use(&keyring, bundle);
+        let state = Arc::new(ReplicationState::or_fenced(&keyring));
+        let generation = self.dr_role().generation + u64::from(!keyring.replication().is_empty());
+        self.barrier.replace_keyring(keyring);
+        self.replication.store(Arc::new((state, generation)));
+        // Last: whoever has asked for it before may encrypt by either, and is refused.
+        self.in_use.send_replace(in_use);
+    }
+}
+
+fn in_use(keyring: &Keyring, bundle: &SealBundle) -> KeysInUse {
+    KeysInUse {
+        term: keyring.active_term(),
+        seal_key: bundle.config.active().map_or(0, |key| key.version),
+        since: bundle.keyring_at,
+        restores: bundle.restores,
+    }
+}

@@ -1,0 +1,136 @@
+//! The cluster's DR replication state, which is stored as JSON in its keyring.
+//!
+//! So only the seal opens it, it stays with the cluster in a restore, and a change of it fails every write in flight.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use strongroom_core::{ports::replication::DrMode, storage::StorageError};
+use strongroom_kit::Secret;
+use strongroom_seal::keyring::Keyring;
+use zeroize::Zeroizing;
+
+const NAME: &str = "replication state";
+
+/// The default is that of a cluster that does not replicate, and is stored as nothing.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReplicationState {
+    pub(crate) mode: DrMode,
+    /// A UUID that a primary shares with its secondaries.
+    pub(crate) set_id: String,
+    /// 1 for the first primary; each promotion raises it.
+    pub(crate) epoch: u64,
+    /// The epoch of a promotion that this cluster or its primary has heard of and not followed; 0: none. On a primary that has stepped
+    /// aside for a promotion that it has not heard of yet, its own epoch.
+    pub(crate) superseded_by: u64,
+    /// Of a primary, and of a demoted one until it gets a primary.
+    pub(crate) authority: Option<Authority>,
+    /// Of a secondary that has a primary.
+    pub(crate) upstream: Option<Upstream>,
+    /// The primary before this cluster's promotion, until it has confirmed that.
+    pub(crate) former: Option<FormerPrimary>,
+    /// SHA-256 of each DR operation token, the oldest first.
+    pub(crate) operation_tokens: Vec<String>,
+    /// The private key for the next activation, PKCS#8 in base64; empty: none.
+    pub(crate) pending_key: Secret,
+}
+
+/// The CA that secondaries connect under, and who they are. Certificates and keys are DER in base64.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Authority {
+    pub(crate) ca_certificate: String,
+    pub(crate) ca_key: Secret,
+    /// `primary_cluster_addr` as the operator gave it.
+    pub(crate) cluster_addr: String,
+    pub(crate) secondaries: BTreeMap<String, KnownSecondary>,
+}
+
+/// A secondary, or an activation token that has not been used.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct KnownSecondary {
+    /// SHA-256 of its client certificate.
+    pub(crate) certificate: String,
+    /// SHA-256 of the secret that it chose at its activation; empty before that.
+    pub(crate) secret: String,
+    /// The end of the time for the activation, milliseconds since the Unix epoch.
+    pub(crate) expires_ms: u64,
+    pub(crate) allow_without_hsm: bool,
+}
+
+impl KnownSecondary {
+    pub(crate) fn is_active(&self) -> bool {
+        !self.secret.is_empty()
+    }
+}
+
+/// How a secondary reaches its primary. Certificates and keys are DER in base64.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Upstream {
+    pub(crate) secondary_id: String,
+    /// The primary's own cluster ID.
+    pub(crate) primary_id: String,
+    /// Each is `host:port`.
+    pub(crate) addresses: Vec<String>,
+    /// The operator has set `addresses`, so the primary's do not replace them.
+    pub(crate) is_pinned: bool,
+    pub(crate) ca_certificate: String,
+    pub(crate) certificate: String,
+    pub(crate) key: Secret,
+    /// Tells this cluster from anybody else who has seen the activation token.
+    pub(crate) secret: Secret,
+}
+
+/// A primary that may still serve clients.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct FormerPrimary {
+    pub(crate) upstream: Upstream,
+    /// When the attempts to reach it end, milliseconds since the Unix epoch.
+    pub(crate) until_ms: u64,
+}
+
+impl ReplicationState {
+    pub(crate) fn of(keyring: &Keyring) -> Result<Self, StorageError> {
+        match keyring.replication() {
+            [] => Ok(Self::default()),
+            json => serde_json::from_slice(json).map_err(|_| StorageError::Malformed(NAME)),
+        }
+    }
+
+    /// As [`ReplicationState::of`]. A cluster whose state is unreadable counts as a secondary, which serves and changes nothing.
+    pub(crate) fn or_fenced(keyring: &Keyring) -> Self {
+        Self::of(keyring).unwrap_or_else(|error| {
+            tracing::error!(%error, "this node serves no clients");
+            Self {
+                mode: DrMode::Secondary,
+                ..Self::default()
+            }
+        })
+    }
+
+    pub(crate) fn store(&self, keyring: &mut Keyring) -> Result<(), StorageError> {
+        let is_empty = self.mode == DrMode::Disabled && self.pending_key.reveal().is_empty();
+        let json = if is_empty {
+            Ok(Vec::new())
+        } else {
+            serde_json::to_vec(self)
+        };
+        let json = json.map_err(|_| StorageError::Malformed(NAME))?;
+        keyring.set_replication(Zeroizing::new(json));
+        Ok(())
+    }
+
+    pub(crate) fn is_secondary(&self) -> bool {
+        self.mode == DrMode::Secondary
+    }
+
+    /// Whether this is a secondary with the credentials of `upstream`.
+    pub(crate) fn follows(&self, upstream: &Upstream) -> bool {
+        let own = self.upstream.as_ref();
+        self.is_secondary() && own.is_some_and(|own| own.certificate == upstream.certificate)
+    }
+}

@@ -1,0 +1,89 @@
+//! What makes a server ready to be tried out: `server -dev`.
+//!
+//! In: a node that has just started, with an empty data directory. Out: a cluster of one that serves, with a root token that is
+//! known and a mount for secrets.
+
+use std::{net::Ipv4Addr, sync::Arc};
+
+use bytes::Bytes;
+use http::Request;
+use http_body_util::{BodyExt as _, Full};
+use serde_json::json;
+use strongroom_base::errors::chain;
+use strongroom_core::{
+    Connection, HttpSettings, Service,
+    ports::{InitRequest, InitResult},
+};
+use zeroize::Zeroizing;
+
+use super::stage::FatalError;
+use crate::{port::NodePort, shared::Shared};
+
+/// What is wanted of a development server.
+pub struct Development<'a> {
+    /// The root token; one is generated when absent.
+    pub root_token: Option<Zeroizing<String>>,
+    /// Version of the key-value engine at `secret/`.
+    pub kv_version: &'static str,
+    /// Told the root token and the recovery key as soon as the server can be used.
+    pub ready: Box<dyn FnOnce(&InitResult) + 'a>,
+}
+
+/// Prepares a development server, if it is one. Ends only when that fails.
+pub(crate) async fn prepare(
+    shared: &Arc<Shared>,
+    development: Option<Development<'_>>,
+) -> FatalError {
+    if let Some(development) = development
+        && let Err(why) = Box::pin(begin(shared, development)).await
+    {
+        return FatalError::Development(why);
+    }
+    std::future::pending().await
+}
+
+async fn begin(shared: &Arc<Shared>, development: Development<'_>) -> Result<(), String> {
+    let Development {
+        root_token,
+        kv_version,
+        ready,
+    } = development;
+    let request = InitRequest {
+        recovery_shares: Some(1),
+        recovery_threshold: Some(1),
+        ..InitRequest::default()
+    };
+    let made = shared.init(request, root_token).await;
+    let made = made.map_err(|error| chain(&error))?;
+    mount_secret(shared, &made.root_token, kv_version)
+        .await
+        .map_err(|why| format!("mounting secret/: {why}"))?;
+    ready(&made);
+    Ok(())
+}
+
+/// As any client would.
+async fn mount_secret(shared: &Arc<Shared>, token: &str, version: &str) -> Result<(), String> {
+    let settings = HttpSettings {
+        limits: shared.limits.clone(),
+        ..HttpSettings::default()
+    };
+    let api = Service::for_clients(Arc::new(NodePort(Arc::clone(shared))), settings);
+    let mount = json!({
+        "type": "kv",
+        "description": "key/value secret storage",
+        "options": {"version": version},
+    });
+    let request = Request::post("/v1/sys/mounts/secret")
+        .header("x-vault-token", token)
+        .body(Full::new(Bytes::from(mount.to_string())))
+        .map_err(|error| error.to_string())?;
+    let client = Connection::new(Ipv4Addr::LOCALHOST.into(), None);
+    let answer = api.answer(request, &client).await;
+    if answer.status().is_success() {
+        return Ok(());
+    }
+    let body = answer.into_body().collect().await;
+    let body = body.map_err(|error| error.to_string())?.to_bytes();
+    Err(String::from_utf8_lossy(&body).trim().to_owned())
+}

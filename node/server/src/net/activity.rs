@@ -1,0 +1,236 @@
+//! What a client connection is doing, and so which timeout applies to it.
+//!
+//! hyper has one timeout for both the wait between requests and the request headers, and none for HTTP/2 or for a response that is not read.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use strongroom_config::HttpTimeouts;
+use tokio::time::Instant;
+
+/// Time that an HTTP/2 client without requests gets to close its connection after GOAWAY.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The version of HTTP on a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Protocol {
+    Http1,
+    Http2,
+}
+
+/// What a connection waits for while it has no request in flight. An HTTP/2 connection is always idle then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The next request.
+    Idle,
+    /// The rest of a request's headers.
+    Headers,
+    /// The client, to read the rest of a response.
+    Sending,
+}
+
+/// The activity of one connection.
+pub(super) struct Activity {
+    protocol: Protocol,
+    timeouts: HttpTimeouts,
+    state: Mutex<State>,
+}
+
+struct State {
+    requests: usize,
+    phase: Phase,
+    /// When the phase began, or the client last accepted part of a response.
+    since: Instant,
+    /// Since when the client has accepted none of the bytes that wait for it.
+    blocked_since: Option<Instant>,
+    is_closing: bool,
+}
+
+/// A request, until it is dropped with its response.
+pub(super) struct InFlight(Arc<Activity>);
+
+impl Activity {
+    /// For a connection whose first bytes have arrived.
+    pub(super) fn new(protocol: Protocol, timeouts: HttpTimeouts) -> Arc<Self> {
+        let state = State {
+            requests: 0,
+            phase: Phase::Idle,
+            since: Instant::now(),
+            blocked_since: None,
+            is_closing: false,
+        };
+        Arc::new(Self {
+            protocol,
+            timeouts,
+            state: Mutex::new(state),
+        })
+    }
+
+    pub(super) fn begin_request(self: &Arc<Self>) -> InFlight {
+        self.state().requests += 1;
+        InFlight(Arc::clone(self))
+    }
+
+    /// Bytes were read from the client.
+    pub(super) fn on_read(&self) {
+        let mut state = self.state();
+        if self.protocol == Protocol::Http1 && state.requests == 0 && state.phase == Phase::Idle {
+            state.enter(Phase::Headers);
+        }
+    }
+
+    /// Bytes were written to the client.
+    pub(super) fn on_write(&self) {
+        let mut state = self.state();
+        state.blocked_since = None;
+        if state.phase == Phase::Sending || state.is_closing {
+            state.since = Instant::now();
+        }
+    }
+
+    /// The client accepts no bytes for now.
+    pub(super) fn on_blocked(&self) {
+        self.state().blocked_since.get_or_insert_with(Instant::now);
+    }
+
+    /// Nothing is left to write.
+    pub(super) fn on_flush(&self) {
+        let mut state = self.state();
+        state.blocked_since = None;
+        if state.phase == Phase::Sending {
+            state.enter(Phase::Idle);
+        }
+    }
+
+    /// The connection accepts no further request.
+    pub(super) fn on_closing(&self) {
+        let mut state = self.state();
+        state.is_closing = true;
+        state.since = Instant::now();
+    }
+
+    /// Resolves when the connection has been in one phase for too long. While `is_crowded`, it may be idle only as long as headers may take.
+    pub(super) async fn timed_out(&self, is_crowded: impl Fn() -> bool) -> Phase {
+        let HttpTimeouts {
+            read_header, idle, ..
+        } = self.timeouts;
+        loop {
+            let (phase, left, is_closing) = {
+                let state = self.state();
+                let timeout = match state.phase {
+                    _ if state.requests > 0 => Duration::MAX,
+                    Phase::Headers => read_header,
+                    Phase::Idle if state.is_closing => CLOSE_TIMEOUT,
+                    Phase::Idle if is_crowded() => idle.min(read_header),
+                    Phase::Idle | Phase::Sending => idle,
+                };
+                // A pipelined request or a streamed response stays in flight while its client reads nothing.
+                let (phase, timeout, since) = match state.blocked_since {
+                    Some(since) if state.requests > 0 => (Phase::Sending, idle, since),
+                    Some(_) | None => (state.phase, timeout, state.since),
+                };
+                (
+                    phase,
+                    timeout.saturating_sub(since.elapsed()),
+                    state.is_closing,
+                )
+            };
+            if left.is_zero() {
+                return phase;
+            }
+            // No phase that begins meanwhile times out before the next check, so requests never have to move a timer.
+            let shortest = if is_closing { CLOSE_TIMEOUT } else { idle };
+            tokio::time::sleep(left.min(read_header).min(shortest)).await;
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn enter(&mut self, phase: Phase) {
+        self.phase = phase;
+        self.since = Instant::now();
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.requests -= 1;
+        state.enter(match self.0.protocol {
+            Protocol::Http1 => Phase::Sending,
+            Protocol::Http2 => Phase::Idle,
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUTS: HttpTimeouts = HttpTimeouts {
+        read_header: Duration::from_secs(10),
+        idle: Duration::from_secs(300),
+        read: None,
+        write: None,
+    };
+
+    /// The phase that times out, and after how many seconds of the paused clock.
+    async fn outcome(activity: &Activity, is_crowded: bool) -> (Phase, u64) {
+        let began = Instant::now();
+        let phase = activity.timed_out(|| is_crowded).await;
+        (phase, began.elapsed().as_secs())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_phase_has_its_timeout() {
+        let activity = Activity::new(Protocol::Http1, TIMEOUTS);
+        activity.on_read();
+        assert_eq!(outcome(&activity, false).await, (Phase::Headers, 10));
+        // Further bytes do not extend it.
+        activity.on_read();
+        assert_eq!(outcome(&activity, false).await, (Phase::Headers, 0));
+
+        let request = activity.begin_request();
+        let hour = Duration::from_secs(3600);
+        let busy = tokio::time::timeout(hour, activity.timed_out(|| true));
+        assert!(busy.await.is_err());
+        drop(request);
+        assert_eq!(outcome(&activity, true).await, (Phase::Sending, 300));
+        activity.on_flush();
+        assert_eq!(outcome(&activity, true).await, (Phase::Idle, 10));
+        assert_eq!(outcome(&activity, false).await, (Phase::Idle, 290));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_in_flight_times_out_if_its_client_reads_nothing() {
+        let activity = Activity::new(Protocol::Http1, TIMEOUTS);
+        let _request = activity.begin_request();
+        activity.on_blocked();
+        activity.on_write();
+        let busy = tokio::time::timeout(Duration::from_secs(3600), activity.timed_out(|| false));
+        assert!(busy.await.is_err());
+
+        activity.on_blocked();
+        tokio::time::advance(Duration::from_secs(100)).await;
+        activity.on_blocked();
+        assert_eq!(outcome(&activity, false).await, (Phase::Sending, 200));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pings_do_not_keep_an_http2_connection_open() {
+        let activity = Activity::new(Protocol::Http2, TIMEOUTS);
+        tokio::time::advance(Duration::from_secs(100)).await;
+        activity.on_read();
+        activity.on_write();
+        activity.on_flush();
+        assert_eq!(outcome(&activity, false).await, (Phase::Idle, 200));
+        activity.on_closing();
+        assert_eq!(outcome(&activity, false).await, (Phase::Idle, 2));
+    }
+}

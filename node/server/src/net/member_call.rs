@@ -1,0 +1,97 @@
+//! Calls from one member to another that need no token: JSON over the connection that forwards requests.
+//!
+//! Invariants
+//! - Only members can call: the cluster port requires mutual TLS, and a client's request is forwarded only if its path is the API's.
+//! - Version 0.1.0 responds 404 and does nothing else.
+
+use std::{sync::Arc, time::Instant};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
+use serde::{Serialize, de::DeserializeOwned};
+use strongroom_base::errors::chain;
+use strongroom_core::Payload;
+
+use super::forward::Forwarder;
+
+const PREFIX: &str = "/member/";
+/// Largest request body, bytes.
+const MAX_REQUEST: usize = 8 << 20;
+
+/// Why a call has no result.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum CallError {
+    /// The member does not know this call.
+    #[error("it runs an older version")]
+    Unsupported,
+    /// The member is unreachable, or the call failed there.
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// Takes the name and the JSON body of a call, and returns the JSON response.
+pub(crate) type Handler =
+    Arc<dyn Fn(String, Bytes) -> BoxFuture<'static, Result<Vec<u8>, CallError>> + Send + Sync>;
+
+/// Calls `name` on the member with this Raft ID.
+pub(crate) async fn call<Q: Serialize, R: DeserializeOwned>(
+    forwarder: &Forwarder,
+    member: u64,
+    name: &str,
+    request: &Q,
+    deadline: Instant,
+) -> Result<R, CallError> {
+    let body = serde_json::to_vec(request).map_err(failed)?;
+    let request = Request::post(format!("{PREFIX}{name}")).body(Bytes::from(body));
+    let response = forwarder.ask_member(member, request.map_err(failed)?, deadline);
+    let response = response.await.map_err(failed)?;
+    match response.status() {
+        StatusCode::OK => serde_json::from_slice(response.body()).map_err(failed),
+        StatusCode::NOT_FOUND => Err(CallError::Unsupported),
+        _ => Err(CallError::Failed(
+            String::from_utf8_lossy(response.body()).trim().to_owned(),
+        )),
+    }
+}
+
+/// Decodes `body`, runs `handle`, and encodes its result.
+pub(crate) async fn json<Q: DeserializeOwned, R: Serialize, F>(
+    body: &[u8],
+    handle: impl FnOnce(Q) -> F,
+) -> Result<Vec<u8>, CallError>
+where
+    F: Future<Output = Result<R, String>>,
+{
+    let request = serde_json::from_slice(body).map_err(failed)?;
+    let response = handle(request).await.map_err(CallError::Failed)?;
+    serde_json::to_vec(&response).map_err(failed)
+}
+
+/// The name of the call, if `request` is one.
+pub(super) fn name_of<B>(request: &Request<B>) -> Option<String> {
+    let name = request.uri().path().strip_prefix(PREFIX)?;
+    Some(name.to_owned())
+}
+
+/// Has `handler` respond to the call `name`.
+pub(super) async fn respond(handler: &Handler, name: String, body: Incoming) -> Response<Payload> {
+    let outcome = match Limited::new(body, MAX_REQUEST).collect().await {
+        Ok(body) => handler(name, body.to_bytes()).await,
+        Err(error) => Err(CallError::Failed(error.to_string())),
+    };
+    let (status, body) = match outcome {
+        Ok(json) => (StatusCode::OK, json),
+        Err(CallError::Unsupported) => (StatusCode::NOT_FOUND, Vec::new()),
+        Err(CallError::Failed(why)) => (StatusCode::SERVICE_UNAVAILABLE, why.into_bytes()),
+    };
+    let mut response = Response::new(Payload::Whole(Full::new(body.into())));
+    *response.status_mut() = status;
+    response
+}
+
+fn failed(error: impl std::error::Error + 'static) -> CallError {
+    CallError::Failed(chain(&error))
+}

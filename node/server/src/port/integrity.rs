@@ -1,0 +1,28 @@
+//! Converts Raft's verification result for the API.
+
+use std::time::Instant;
+
+use strongroom_core::integrity::{NodeVerification, Verification};
+use strongroom_raft::{Raft, VerifySpeed};
+
+pub(super) async fn verify(raft: &Raft, throttle: bool, deadline: Instant) -> Verification {
+    let speed = if throttle {
+        VerifySpeed::Throttled
+    } else {
+        VerifySpeed::Full
+    };
+    let result = raft.verify(speed, deadline).await;
+    let nodes = result.members.iter().map(|member| NodeVerification {
+        node_id: member.name.clone(),
+        voter: member.voter,
+        status: member.status.as_str(),
+        detail: member.detail.clone(),
+        digest: member.digest.map(hex::encode),
+        scrubbed_bytes: member.scrubbed_bytes,
+    });
+    Verification {
+        healthy: result.is_healthy(),
+        index: result.index,
+        nodes: nodes.collect(),
+    }
+}

@@ -1,0 +1,40 @@
+//! Routes the [calls](member_call) of other members.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+
+use crate::{
+    net::member_call::{self, CallError, Handler},
+    replication::{status, takeover},
+    rotation::{discard, key_report},
+    shared::Shared,
+    unsealed::key_proof,
+};
+
+/// The handler for the cluster port.
+pub(crate) fn handler(shared: Arc<Shared>) -> Handler {
+    Arc::new(move |name, body| {
+        let shared = Arc::clone(&shared);
+        async move { route(&shared, &name, &body).await }.boxed()
+    })
+}
+
+async fn route(shared: &Arc<Shared>, name: &str, body: &[u8]) -> Result<Vec<u8>, CallError> {
+    let running = shared.running();
+    let running = running.ok_or_else(|| CallError::Failed("it is sealed".to_owned()))?;
+    match name {
+        key_report::CALL => {
+            member_call::json(body, |query| key_report::local(shared, &running, query)).await
+        }
+        key_proof::CALL => {
+            member_call::json(body, |request| key_proof::respond(shared, request)).await
+        }
+        discard::CALL => member_call::json(body, |key| discard::local(shared, &running, key)).await,
+        status::CALL => member_call::json(body, |()| status::local(&running)).await,
+        takeover::CALL => {
+            member_call::json(body, |epoch| takeover::step_aside(shared, &running, epoch)).await
+        }
+        _ => Err(CallError::Unsupported),
+    }
+}

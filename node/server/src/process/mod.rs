@@ -1,0 +1,29 @@
+//! Process settings, and utilities for all parts of the server.
+
+pub mod files;
+pub mod harden;
+pub mod hsm_helper;
+pub(crate) mod low_priority;
+pub(crate) mod memory;
+pub mod options;
+pub(crate) mod scheduling;
+pub mod scratch;
+pub(crate) mod systemd;
+
+use std::time::Duration;
+
+/// Vault's clients expect a build date; a reproducible build has none, so it is the release's.
+pub(crate) const BUILD_DATE: &str = "2026-11-23T00:00:00Z";
+
+/// `pause` ± 25 %, so that nodes started together do not act in step.
+pub(crate) fn jittered(pause: Duration) -> Duration {
+    pause.mul_f64(rand::random_range(0.75..1.25))
+}
+
+/// This machine's name, empty if it has none that can be printed.
+pub fn hostname() -> String {
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
+}

@@ -1,0 +1,241 @@
+//! Stores a primary's changes and keys on a secondary.
+//!
+//! Invariants
+//! - A command of the primary is never split, and each command here is conditional on the position before it: a change is applied once.
+//! - A barrier key is retired only when the primary's values no longer need it, and neither do this cluster's own.
+
+use std::{sync::Arc, time::Instant};
+
+use strongroom_core::{ports::ClusterError, rewrap};
+use strongroom_raft::{Command, Effect, Expect, Op, ProposeError, fail_point};
+use strongroom_seal::barrier::core_key;
+
+use super::{
+    position::{self, Position},
+    primary_keys::{PrimaryKeys, terms},
+    rows::{Layers, LocalKeys, into_op, is_partial, size_of},
+    state_change::{ChangeError, change},
+    wire::{BATCH_BYTES, Changes, Form, Point, Stop},
+};
+use crate::{
+    keys::{
+        bundle::KEYRING,
+        replication::Upstream,
+        rows::{STEP, failed},
+    },
+    rotation,
+    shared::{Running, Served, Shared},
+};
+
+pub(super) const NOT_FOLLOWING: &str = "the cluster no longer follows this primary";
+const KEYS_DIFFER: &str = "the barrier keys of the two clusters have diverged";
+
+/// One session's changes.
+pub(super) struct Applier<'a> {
+    shared: &'a Shared,
+    running: &'a Running,
+    served: Arc<Served>,
+    upstream: &'a Upstream,
+    local: LocalKeys,
+    position: Position,
+    keys: Option<PrimaryKeys>,
+}
+
+impl<'a> Applier<'a> {
+    pub(super) fn new(
+        shared: &'a Shared,
+        running: &'a Running,
+        served: Arc<Served>,
+        upstream: &'a Upstream,
+        position: Position,
+    ) -> Result<Self, String> {
+        Ok(Self {
+            local: LocalKeys::new(&served.keys.barrier)?,
+            shared,
+            running,
+            served,
+            upstream,
+            position,
+            keys: None,
+        })
+    }
+
+    /// Takes over what is new in the primary's keys.
+    pub(super) async fn keys(&mut self, keys: PrimaryKeys) -> Result<(), Stop> {
+        let (shared, running) = (self.shared, self.running);
+        let opened = {
+            let _turn = running.keys_turn.lock().await;
+            rotation::open_stored(shared, running).await
+        };
+        let (_, _, mut own) = opened.map_err(failed)?;
+        let before = terms(&own);
+        if !own.adopt_terms(keys.keyring()?) {
+            return Err(Stop::NeedsFullCopy(KEYS_DIFFER.to_owned()));
+        }
+        let recovery = keys.recovery_ops(shared, running).await?;
+        let mut state = (*self.served.keys.replication()).clone();
+        if keys.note(&mut state) || terms(&own) != before || !recovery.is_empty() {
+            let changed = change(shared, running, Instant::now() + STEP, |state, keyring| {
+                if !state.follows(self.upstream) {
+                    return Err(NOT_FOLLOWING.into());
+                } else if !keyring.adopt_terms(keys.keyring()?) {
+                    return Err(KEYS_DIFFER.into());
+                }
+                keys.note(state);
+                Ok(recovery.clone())
+            });
+            changed.await.map_err(failed)?;
+        }
+        self.keys = Some(keys);
+        Ok(())
+    }
+
+    /// Stores `changes`, and returns the point that the copy has reached.
+    pub(super) async fn changes(&mut self, changes: Changes) -> Result<Point, Stop> {
+        let through = changes.through.filter(|_| self.keys.is_some());
+        let through = through.ok_or("the primary sent changes without keys or a position")?;
+        let served = Arc::clone(&self.served);
+        served.keys.catch_up().await.map_err(failed)?;
+        // Before the state is read and anything is wrapped.
+        let in_use = served.keys.in_use();
+        if !served.keys.replication().follows(self.upstream) {
+            return Err(NOT_FOLLOWING.into());
+        }
+        let (mut rows, mut commands) = (Vec::new(), Vec::new());
+        for mut command in changes.commands {
+            commands.push((command.rows.len(), command.index, command.time_ms));
+            rows.append(&mut command.rows);
+        }
+        if rows.iter().any(|row| self.local.contains(&row.key)) {
+            return Err("the primary sent a value that is local to each cluster".into());
+        }
+        let layers = Layers {
+            barrier: &served.keys.barrier,
+            wrapper: &served.keys.wrapper,
+        };
+        let has_direct = rows.iter().any(|row| row.form == i32::from(Form::Direct));
+        let mut effects = match layers.wrap_all(rows, in_use.seal_key).await {
+            Ok(effects) => effects.into_iter(),
+            // The primary's log keeps the value in this form, even after its mount has been converted.
+            Err(why) if has_direct && layers.wrapper.direct_refusal().is_some() => {
+                return Err(Stop::NeedsFullCopy(why));
+            }
+            Err(why) => return Err(why.into()),
+        };
+        let (mut batch, mut bytes, mut last) = (Vec::new(), 0, None);
+        for (count, index, time_ms) in commands {
+            let command: Vec<_> = effects.by_ref().take(count).collect();
+            let more: usize = command.iter().map(size_of).sum();
+            if let Some(point) = last.filter(|_| bytes + more > 2 * BATCH_BYTES) {
+                self.commit(layers, std::mem::take(&mut batch), point, in_use.since)
+                    .await?;
+                bytes = 0;
+            }
+            bytes += more;
+            batch.extend(command);
+            last = Some(Point {
+                timeline: through.timeline.clone(),
+                index,
+                time_ms,
+                is_final: false,
+            });
+        }
+        let stored = &self.position.point;
+        if !batch.is_empty()
+            || (&stored.timeline, stored.index, stored.is_final)
+                != (&through.timeline, through.index, through.is_final)
+        {
+            self.commit(layers, batch, through.clone(), in_use.since)
+                .await?;
+        }
+        self.retire(&through).await?;
+        Ok(through)
+    }
+
+    async fn commit(
+        &mut self,
+        layers: Layers<'_>,
+        effects: Vec<Effect>,
+        point: Point,
+        keyring_at: u64,
+    ) -> Result<(), Stop> {
+        let raft = &self.running.raft;
+        let mut ops = vec![
+            self.position.unchanged(),
+            Op::Check {
+                key: core_key(KEYRING).into(),
+                expect: Expect::ModIndex(keyring_at),
+            },
+            position::put(&point, raft.state().last_restore())?,
+        ];
+        if effects.iter().any(is_partial) {
+            ops.push(layers.partly_wrapped()?);
+        }
+        ops.extend(effects.into_iter().map(into_op));
+        let command = Command {
+            restores: self.served.restores,
+            ops,
+            ..Command::default()
+        };
+        let applied = match raft
+            .propose_maintenance(command, Instant::now() + STEP)
+            .await
+        {
+            Ok(applied) if applied.is_applied() => applied,
+            Ok(_) => return Err("this cluster's keys or position changed during a write".into()),
+            Err(ProposeError::TooLarge { .. }) => {
+                let why = "a change is too large for one Raft entry with this cluster's seal wrap";
+                return Err(Stop::NeedsFullCopy(why.to_owned()));
+            }
+            Err(error) => return Err(failed(error).into()),
+        };
+        fail_point("dr-applied");
+        self.position = Position {
+            point,
+            written_at: applied.index,
+            is_own: false,
+        };
+        Ok(())
+    }
+
+    /// Forgets the barrier keys that the primary had retired when it was at `reached`.
+    async fn retire(&self, reached: &Point) -> Result<(), String> {
+        let Some(keys) = self
+            .keys
+            .as_ref()
+            .filter(|keys| reached.index >= keys.index())
+        else {
+            return Ok(());
+        };
+        let own = self.served.keys.barrier.terms();
+        let retired: Vec<_> = own
+            .iter()
+            .map(|it| it.term)
+            .filter(|term| !keys.terms.contains(term))
+            .collect();
+        if retired.is_empty() {
+            return Ok(());
+        }
+        let rewrap = rewrap::status(self.served.core.storage())
+            .await
+            .map_err(failed)?;
+        if !rewrap.is_complete {
+            return Ok(());
+        }
+        let changed = change(
+            self.shared,
+            self.running,
+            Instant::now() + STEP,
+            |state, keyring| {
+                if !state.follows(self.upstream) {
+                    return Err(ChangeError::from(NOT_FOLLOWING));
+                }
+                keyring.retire(&retired);
+                Ok(Vec::new())
+            },
+        );
+        changed.await.map_err(|error: ClusterError| failed(error))?;
+        tracing::info!(terms = ?retired, "removed the barrier keys that the primary has retired");
+        Ok(())
+    }
+}

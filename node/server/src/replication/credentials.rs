@@ -1,0 +1,230 @@
+//! The certificates and activation tokens of replication, under a CA of the primary that is not its members' CA.
+//!
+//! Invariants
+//! - A secondary's certificate is valid only for a client, so it cannot pose as the primary.
+//! - A certificate alone authorizes nothing: the primary's state must list it, and after the activation its holder's secret too.
+
+use std::sync::Arc;
+
+use base64::{
+    Engine as _,
+    engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD},
+};
+use rcgen::{ExtendedKeyUsagePurpose, KeyPair, PublicKeyData, SubjectPublicKeyInfo};
+use rustls::{
+    ClientConfig, RootCertStore, ServerConfig, server::WebPkiClientVerifier, version::TLS13,
+};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use strongroom_kit::{Secret, encoding, made};
+use zeroize::Zeroizing;
+
+use super::wire::ALPN;
+use crate::{
+    keys::{
+        replication::{Authority, Upstream},
+        rows::failed,
+    },
+    net::cluster_tls,
+};
+
+/// The DNS name in the certificate of every node of a primary.
+pub(super) const PRIMARY_NAME: &str = "primary.dr.strongroom";
+const SECONDARY_NAME: &str = "secondary.dr.strongroom";
+const TOKEN_PREFIX: &str = "dra.";
+const SECRET_LEN: usize = 43;
+
+/// What an activation token says.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ActivationToken {
+    pub(super) set_id: String,
+    pub(super) epoch: u64,
+    /// Without a secret, and without a key if the secondary has generated that.
+    pub(super) upstream: Upstream,
+}
+
+impl ActivationToken {
+    pub(super) fn encode(&self) -> Result<Zeroizing<String>, String> {
+        let json = Zeroizing::new(serde_json::to_vec(self).map_err(failed)?);
+        let text = Zeroizing::new(URL_SAFE_NO_PAD.encode(&*json));
+        Ok(Zeroizing::new([TOKEN_PREFIX, &text].concat()))
+    }
+
+    pub(super) fn decode(text: &str) -> Result<Self, String> {
+        let text = encoding::trimmed(text).strip_prefix(TOKEN_PREFIX);
+        let json = text.and_then(|text| encoding::base64_url(text).ok());
+        json.and_then(|json| serde_json::from_slice(&json).ok()).ok_or_else(|| {
+            "the token is not an activation token from sys/replication/dr/primary/secondary-token, or is incomplete".to_owned()
+        })
+    }
+}
+
+/// Hex of SHA-256.
+pub(super) fn fingerprint(bytes: impl AsRef<[u8]>) -> String {
+    hex::encode(Sha256::digest(bytes))
+}
+
+pub(super) fn generate_secret() -> Result<Secret, String> {
+    Ok(made::base62(SECRET_LEN).map_err(failed)?.into())
+}
+
+/// A new CA without secondaries.
+pub(super) fn generate_authority() -> Result<Authority, String> {
+    let ca = cluster_tls::generate_named_ca("strongroom DR replication").map_err(failed)?;
+    Ok(Authority {
+        ca_certificate: BASE64.encode(&ca.certificate),
+        ca_key: BASE64.encode(&*ca.key).into(),
+        cluster_addr: String::new(),
+        secondaries: std::collections::BTreeMap::new(),
+    })
+}
+
+/// A new private key and its public key, both in base64.
+pub(super) fn generate_key() -> Result<(Secret, String), String> {
+    let pair = KeyPair::generate().map_err(failed)?;
+    let private = BASE64.encode(pair.serialized_der()).into();
+    Ok((private, BASE64.encode(pair.subject_public_key_info())))
+}
+
+/// A secondary's certificate for `public_key`, in base64, and its [`fingerprint`].
+pub(super) fn issue_secondary(
+    authority: &Authority,
+    public_key: &str,
+) -> Result<(String, String), String> {
+    let der = encoding::base64(encoding::trimmed(public_key)).ok();
+    let key = der.and_then(|der| SubjectPublicKeyInfo::from_der(&der).ok());
+    let key = key.ok_or(
+        "secondary_public_key is not a key from sys/replication/dr/secondary/generate-public-key",
+    )?;
+    let certificate = issue(
+        authority,
+        SECONDARY_NAME,
+        ExtendedKeyUsagePurpose::ClientAuth,
+        &key,
+    )?;
+    Ok((BASE64.encode(&certificate), fingerprint(&certificate)))
+}
+
+fn issue(
+    authority: &Authority,
+    name: &str,
+    purpose: ExtendedKeyUsagePurpose,
+    subject: &impl PublicKeyData,
+) -> Result<CertificateDer<'static>, String> {
+    let (certificate, key) = (
+        der(&authority.ca_certificate)?,
+        der(authority.ca_key.reveal())?,
+    );
+    cluster_tls::issue((&certificate, &key), name, vec![purpose], subject).map_err(failed)
+}
+
+fn der(text: &str) -> Result<Zeroizing<Vec<u8>>, String> {
+    encoding::base64(text).map_err(|_| "a replication certificate or key is not base64".to_owned())
+}
+
+fn roots(ca_certificate: &str) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    roots
+        .add(der(ca_certificate)?.to_vec().into())
+        .map_err(failed)?;
+    Ok(roots)
+}
+
+fn private_key(der: &[u8]) -> PrivateKeyDer<'static> {
+    PrivatePkcs8KeyDer::from(der.to_vec()).into()
+}
+
+/// The primary's side, with a certificate that exists only in memory.
+pub(super) fn server_tls(authority: &Authority) -> Result<Arc<ServerConfig>, String> {
+    let own = KeyPair::generate().map_err(failed)?;
+    let certificate = issue(
+        authority,
+        PRIMARY_NAME,
+        ExtendedKeyUsagePurpose::ServerAuth,
+        &own,
+    )?;
+    let verifier = WebPkiClientVerifier::builder(Arc::new(roots(&authority.ca_certificate)?));
+    let mut config = ServerConfig::builder_with_protocol_versions(&[&TLS13])
+        .with_client_cert_verifier(verifier.build().map_err(failed)?)
+        .with_single_cert(vec![certificate], private_key(own.serialized_der()))
+        .map_err(failed)?;
+    config.alpn_protocols = vec![ALPN.into()];
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config))
+}
+
+/// The secondary's side. Fails if its key is not that of its certificate.
+pub(super) fn client_tls(upstream: &Upstream) -> Result<Arc<ClientConfig>, String> {
+    let chain = vec![der(&upstream.certificate)?.to_vec().into()];
+    let mut config = ClientConfig::builder_with_protocol_versions(&[&TLS13])
+        .with_root_certificates(roots(&upstream.ca_certificate)?)
+        .with_client_auth_cert(chain, private_key(&der(upstream.key.reveal())?))
+        .map_err(failed)?;
+    config.alpn_protocols = vec![ALPN.into()];
+    Ok(Arc::new(config))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn upstream(authority: &Authority) -> Upstream {
+        let (key, public) = generate_key().unwrap();
+        Upstream {
+            secondary_id: "b".to_owned(),
+            primary_id: "a".to_owned(),
+            addresses: vec!["a:8201".to_owned()],
+            is_pinned: false,
+            ca_certificate: authority.ca_certificate.clone(),
+            certificate: issue_secondary(authority, &public).unwrap().0,
+            key,
+            secret: Secret::default(),
+        }
+    }
+
+    #[test]
+    fn no_prefix_of_a_token_is_a_token() {
+        let token = ActivationToken {
+            set_id: "set".to_owned(),
+            epoch: 3,
+            upstream: upstream(&generate_authority().unwrap()),
+        };
+        let text = token.encode().unwrap();
+        assert_eq!(
+            ActivationToken::decode(&format!(" {}\n", *text))
+                .unwrap()
+                .epoch,
+            3
+        );
+        assert!((0..text.len()).all(|len| ActivationToken::decode(&text[..len]).is_err()));
+    }
+
+    #[tokio::test]
+    async fn only_a_secondary_of_the_same_ca_completes_a_handshake() {
+        let (own, other) = (generate_authority().unwrap(), generate_authority().unwrap());
+        let foreign = Upstream {
+            ca_certificate: own.ca_certificate.clone(),
+            ..upstream(&other)
+        };
+        for (upstream, connects) in [
+            (upstream(&own), true),
+            (upstream(&other), false),
+            (foreign, false),
+        ] {
+            let (near, far) = tokio::io::duplex(64 << 10);
+            let client = tokio_rustls::TlsConnector::from(client_tls(&upstream).unwrap());
+            let server = tokio_rustls::TlsAcceptor::from(server_tls(&own).unwrap());
+            let (client, server) = tokio::join!(
+                client.connect(PRIMARY_NAME.try_into().unwrap(), near),
+                server.accept(far)
+            );
+            assert_eq!(client.is_ok() && server.is_ok(), connects);
+        }
+        let wrong_key = Upstream {
+            key: generate_key().unwrap().0,
+            ..upstream(&own)
+        };
+        assert!(client_tls(&wrong_key).is_err());
+    }
+}

@@ -1,0 +1,147 @@
+//! Connects to the leader of a primary.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use rustls::ClientConfig;
+use strongroom_client::address::host_and_port;
+use strongroom_core::ports::replication::DrSealProtection;
+use tokio::{net::TcpStream, time::timeout};
+use tokio_rustls::{TlsConnector, client::TlsStream};
+
+use super::{
+    credentials::{self, PRIMARY_NAME},
+    protection::{self, has_hsm},
+    wire::{self, Addresses, Down, DownMessage, Hello, Purpose, Stop, Welcome},
+};
+use crate::{
+    keys::{replication::Upstream, rows::failed},
+    process::options::{cluster_uuid, peer_info},
+    shared::{Running, Shared},
+};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The primary may have to change its keyring first.
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const MAX_ADDRESSES: usize = 64;
+
+pub(super) type Connection = wire::Connection<TlsStream<TcpStream>>;
+
+/// Ends a session after a seal migration to or from an HSM: the primary must decide again whether the secondary's seal is acceptable.
+pub(super) fn check_seal(running: &Running, had_hsm: bool) -> Result<(), &'static str> {
+    if has_hsm(&running.bundle.load().config) == had_hsm {
+        return Ok(());
+    }
+    Err("the cluster has migrated to another type of seal")
+}
+
+pub(super) fn own_addresses(shared: &Shared) -> Addresses {
+    let info = peer_info(&shared.config);
+    Addresses {
+        api: info.api_addr,
+        cluster: format!("https://{}", info.cluster_addr),
+    }
+}
+
+/// A hello without a position.
+pub(super) fn hello(
+    shared: &Shared,
+    running: &Running,
+    upstream: &Upstream,
+    purpose: Purpose,
+    epoch: u64,
+) -> Hello {
+    let seal = protection::of(&running.bundle.load().config);
+    let has_break_glass = seal == DrSealProtection::BreakGlass;
+    Hello {
+        purpose: purpose.into(),
+        secret: upstream.secret.reveal().to_owned(),
+        cluster_id: cluster_uuid(&running.cluster_id),
+        epoch,
+        // A primary of version 0.2.0 reads only this field, and then requires `allow_without_hsm` for a break-glass key too.
+        has_hsm: seal == DrSealProtection::Hsm || (has_break_glass && purpose != Purpose::Activate),
+        has_hsm_and_break_glass: Some(has_break_glass),
+        node: Some(own_addresses(shared)),
+        position: None,
+        wants_full_copy: false,
+    }
+}
+
+/// Tries all addresses at once; only the leader welcomes or refuses, except a probe and the report of a promotion.
+pub(super) async fn dial(
+    upstream: &Upstream,
+    hello: &Hello,
+) -> Result<(Connection, Welcome), Stop> {
+    dial_observed(upstream, hello, &AtomicBool::new(false)).await
+}
+
+/// As [`dial`]. Sets `has_connected` as soon as a node of the primary has authenticated itself.
+pub(super) async fn dial_observed(
+    upstream: &Upstream,
+    hello: &Hello,
+    has_connected: &AtomicBool,
+) -> Result<(Connection, Welcome), Stop> {
+    let tls = credentials::client_tls(upstream).map_err(Stop::Refused)?;
+    let mut attempts = FuturesUnordered::new();
+    for address in upstream.addresses.iter().take(MAX_ADDRESSES) {
+        let tls = Arc::clone(&tls);
+        attempts.push(Box::pin(async move {
+            (address, greet(address, tls, hello, has_connected).await)
+        }));
+    }
+    let mut failures = Vec::new();
+    while let Some((address, outcome)) = attempts.next().await {
+        match outcome {
+            Err(Stop::Failed(why)) => failures.push(format!("{address}: {why}")),
+            outcome => return outcome,
+        }
+    }
+    failures.sort_unstable();
+    Err(format!("connecting to the primary failed: {}", failures.join("; ")).into())
+}
+
+async fn greet(
+    address: &str,
+    tls: Arc<ClientConfig>,
+    hello: &Hello,
+    has_connected: &AtomicBool,
+) -> Result<(Connection, Welcome), Stop> {
+    let connect = async {
+        let tcp = TcpStream::connect(address).await.map_err(failed)?;
+        tcp.set_nodelay(true).map_err(failed)?;
+        let name = PRIMARY_NAME.try_into().map_err(failed)?;
+        let stream = TlsConnector::from(tls).connect(name, tcp).await;
+        stream.map_err(|error| {
+            format!("it is not the cluster port of a node of this primary ({error})")
+        })
+    };
+    let stream = timeout(CONNECT_TIMEOUT, connect)
+        .await
+        .map_err(|_| "the connection timed out")??;
+    has_connected.store(true, Ordering::Relaxed);
+    let mut connection = wire::framed(stream);
+    wire::send(&mut connection, hello.clone(), CONNECT_TIMEOUT).await?;
+    let Down::Welcome(welcome) = receive(&mut connection, WELCOME_TIMEOUT).await? else {
+        return Err("it sent an unexpected message".into());
+    };
+    Ok((connection, welcome))
+}
+
+/// The primary's next message, unless that ends the session.
+pub(super) async fn receive(connection: &mut Connection, limit: Duration) -> Result<Down, Stop> {
+    let message: DownMessage = wire::receive_large(connection, limit).await?;
+    match message.down {
+        None => Err("the primary sent an unknown message; upgrade this cluster".into()),
+        Some(Down::NotLeader(_)) => Err("it is not the leader".into()),
+        Some(Down::Refused(why)) => Err(Stop::Refused(format!("the primary refused: {why}"))),
+        Some(Down::Failed(why)) => Err(format!("on the primary: {why}").into()),
+        Some(Down::NeedsFullCopy(why)) => Err(Stop::NeedsFullCopy(why)),
+        Some(down) => Ok(down),
+    }
+}

@@ -1,0 +1,206 @@
+//! A secondary's leader: connects to the primary again and again, and hands its messages to [`apply`](super::apply) or
+//! [`full_copy`](super::full_copy).
+
+use std::{sync::Arc, time::Duration};
+
+use strongroom_base::clock;
+
+use super::{
+    apply::{Applier, NOT_FOLLOWING},
+    dial::{self, Connection},
+    full_copy::FullCopy,
+    links::Uplink,
+    measure,
+    position::Position,
+    primary_keys::PrimaryKeys,
+    replaced,
+    state_change::served,
+    wire::{self, Ack, Down, Hello, Purpose, Stop},
+};
+use crate::{
+    keys::{replication::Upstream, rows::failed},
+    process::jittered,
+    shared::{Running, Shared},
+};
+
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// A full copy that fails is costly for both clusters.
+const LONGEST_COPY_PAUSE: Duration = Duration::from_secs(60);
+/// Several [heartbeats](wire::HEARTBEAT).
+const SILENCE: Duration = Duration::from_secs(10);
+const UNEXPECTED: &str = "the primary sent an unexpected message";
+
+/// Clears the status when the task is stopped.
+struct Following<'f> {
+    shared: &'f Shared,
+    running: &'f Running,
+    /// Identifies the primary; the addresses are those in the current state.
+    upstream: &'f Upstream,
+    wants_full_copy: bool,
+    /// The last session has stored changes.
+    has_progressed: bool,
+    /// What the primary was told of this cluster's seal.
+    has_hsm: bool,
+}
+
+impl Drop for Following<'_> {
+    fn drop(&mut self) {
+        *self.running.links.primary() = Uplink::default();
+    }
+}
+
+/// Runs until it is dropped.
+pub(super) async fn run(shared: Arc<Shared>, running: Arc<Running>, upstream: Upstream) {
+    let mut following = Following {
+        shared: &shared,
+        running: &running,
+        upstream: &upstream,
+        wants_full_copy: false,
+        has_progressed: false,
+        has_hsm: false,
+    };
+    let mut pause = FIRST_PAUSE;
+    loop {
+        let ended = Box::pin(following.session()).await;
+        let longest = following.record(&ended);
+        pause = if ended.is_ok() || std::mem::take(&mut following.has_progressed) {
+            FIRST_PAUSE
+        } else {
+            (pause * 2).min(longest)
+        };
+        tokio::time::sleep(jittered(pause)).await;
+    }
+}
+
+impl Following<'_> {
+    /// Takes note of how a session has ended. Returns the longest pause before the next one.
+    fn record(&mut self, ended: &Result<(), Stop>) -> Duration {
+        let mut link = self.running.links.primary();
+        link.is_connected = false;
+        let was_copying = link.copied_rows.take().is_some_and(|rows| rows > 0);
+        match ended {
+            Ok(()) => {}
+            Err(Stop::NeedsFullCopy(why)) => {
+                tracing::warn!("DR replication needs a full copy: {why}");
+                self.wants_full_copy = true;
+            }
+            // The keys of a full copy are being opened.
+            Err(_) if self.running.served().is_none() => {}
+            Err(Stop::Failed(why) | Stop::Refused(why)) => {
+                if link.error != *why {
+                    tracing::warn!("DR replication is interrupted: {why}");
+                }
+                link.error.clone_from(why);
+            }
+        }
+        if was_copying {
+            LONGEST_COPY_PAUSE
+        } else {
+            LONGEST_PAUSE
+        }
+    }
+
+    /// `Ok`: a step is done, and the next one needs a new connection.
+    async fn session(&mut self) -> Result<(), Stop> {
+        let (shared, running) = (self.shared, self.running);
+        let served = served(running)?;
+        served.keys.catch_up().await.map_err(failed)?;
+        let state = served.keys.replication();
+        let upstream = state
+            .upstream
+            .as_ref()
+            .filter(|_| state.follows(self.upstream));
+        let upstream = upstream.ok_or(NOT_FOLLOWING)?;
+        let position = Position::load(&running.raft).await?;
+        let hello = Hello {
+            position: position.as_ref().map(|position| position.point.clone()),
+            wants_full_copy: self.wants_full_copy,
+            ..dial::hello(shared, running, upstream, Purpose::Replicate, state.epoch)
+        };
+        self.has_hsm = hello.has_hsm;
+        let (mut connection, welcome) = dial::dial(upstream, &hello).await?;
+        running.links.primary().node = welcome.node.unwrap_or_default();
+        let name = replaced::name_of(position.as_ref(), upstream);
+        if welcome.has_diverged && !replaced::is_saved(shared, &name)? {
+            drop(connection);
+            running.links.primary().copied_rows = Some(0);
+            Box::pin(replaced::save(shared, running, &name)).await?;
+            return Ok(());
+        }
+        if welcome.is_full_copy {
+            running.links.primary().copied_rows = Some(0);
+            measure::full_copy();
+            Box::pin(self.copy(&mut connection)).await?;
+            self.wants_full_copy = false;
+            running.links.primary().reached = None;
+            return Ok(());
+        }
+        let position = position.ok_or(UNEXPECTED)?;
+        let mut applier = Applier::new(shared, running, served, self.upstream, position)?;
+        let mut index = 0;
+        loop {
+            let message = self.next(&mut connection, index).await?;
+            if let Down::Keys(keys) = message {
+                Box::pin(applier.keys(self.open(keys, &connection)?)).await?;
+                continue;
+            }
+            let Down::Changes(changes) = message else {
+                return Err(UNEXPECTED.into());
+            };
+            let reached = Box::pin(applier.changes(changes)).await?;
+            index = reached.index;
+            let mut link = running.links.primary();
+            if !std::mem::take(&mut link.error).is_empty() {
+                tracing::info!("DR replication has resumed");
+            }
+            link.reached = Some((reached, clock::now_ms()));
+            self.has_progressed = true;
+        }
+    }
+
+    async fn copy(&self, connection: &mut Connection) -> Result<(), Stop> {
+        let Down::Keys(keys) = self.next(connection, 0).await? else {
+            return Err(UNEXPECTED.into());
+        };
+        let keys = self.open(keys, connection)?;
+        let mut copy = FullCopy::begin(self.shared, self.running, self.upstream, keys).await?;
+        loop {
+            let message = self.next(connection, 0).await?;
+            if let Down::Copied(copied) = message {
+                return Ok(Box::pin(copy.commit(copied)).await?);
+            }
+            let Down::Rows(rows) = message else {
+                return Err(UNEXPECTED.into());
+            };
+            let staged = Box::pin(copy.stage(rows.rows)).await?;
+            self.running.links.primary().copied_rows = Some(staged);
+        }
+    }
+
+    /// Acknowledges the last message, and returns the next one.
+    async fn next(&self, connection: &mut Connection, index: u64) -> Result<Down, Stop> {
+        self.running.links.primary().waiting_since_ms = Some(clock::now_ms());
+        loop {
+            dial::check_seal(self.running, self.has_hsm)?;
+            // What has arrived may say why the primary has closed the connection.
+            let sent = wire::send(connection, Ack { index }, SILENCE).await;
+            let message = dial::receive(connection, SILENCE).await?;
+            let mut link = self.running.links.primary();
+            (link.is_connected, link.heard_ms) = (sent.is_ok(), clock::now_ms());
+            if let Down::Keys(keys) = &message {
+                link.is_demoted = keys.is_demoted;
+            }
+            if !matches!(message, Down::Busy(_)) {
+                link.waiting_since_ms = None;
+                return Ok(message);
+            }
+        }
+    }
+
+    fn open(&self, keys: wire::Keys, connection: &Connection) -> Result<PrimaryKeys, String> {
+        let key = wire::transit_key(connection.get_ref().get_ref().1)?;
+        let state = served(self.running)?.keys.replication();
+        PrimaryKeys::accept(keys, key, self.running, &state)
+    }
+}

@@ -1,0 +1,279 @@
+//! Replaces a secondary's data by a full copy of its primary's, through the steps of a restore.
+//!
+//! Invariants
+//! - The previous copy stays whole and promotable until the one command that commits the new one.
+//! - The cluster keeps its seal, root key, CA, replication state and local values, which are re-encrypted by the primary's keys.
+//! - All values of a copy are wrapped by the seal key that is active when it is committed: a rewrap does not see staged values.
+//! - Memory does not grow with the data.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use strongroom_backup::snapshot::SEAL_CONFIG;
+use strongroom_core::storage::{LOCAL_PATHS, PARTLY_WRAPPED};
+use strongroom_raft::{Effect, Expect, Op, RestoreStep, RowSum, fail_point};
+use strongroom_seal::barrier::Barrier;
+
+use super::{
+    apply::NOT_FOLLOWING,
+    position::{self, Position},
+    primary_keys::PrimaryKeys,
+    rows::{Layers, LocalKeys, into_op, is_partial, size_of},
+    state_change::served,
+    wire::{BATCH_BYTES, Copied, Point, Row},
+};
+use crate::{
+    cluster::staging::{Turn, one_step},
+    keys::{
+        bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT},
+        replication::{ReplicationState, Upstream},
+        rows::{Change, Rows, failed},
+    },
+    rotation::{self, WrappedBy},
+    shared::{Running, Served, Shared},
+    unsealed::backup,
+};
+
+/// Local values that describe the replaced data.
+const NOT_CARRIED: [&str; 4] = [
+    "core/replication",
+    "sys/rewrap",
+    "sys/rewrap-unreadable",
+    PARTLY_WRAPPED,
+];
+const MAX_LOCAL_VALUES: usize = 10_000;
+/// Attempts to commit while the cluster's own keys or settings change.
+const COMMIT_ATTEMPTS: usize = 8;
+
+/// A copy in progress. If it is dropped, the leader's cleanup forgets what was staged.
+pub(super) struct FullCopy<'c> {
+    shared: &'c Shared,
+    running: &'c Running,
+    served: Arc<Served>,
+    upstream: &'c Upstream,
+    keys: PrimaryKeys,
+    /// By the primary's keys.
+    barrier: Barrier,
+    local: LocalKeys,
+    /// Version of the seal key that was active at the beginning.
+    seal_key: u32,
+    turn: Turn,
+    chunks: u64,
+    sum: RowSum,
+    has_partial: bool,
+}
+
+impl<'c> FullCopy<'c> {
+    pub(super) async fn begin(
+        shared: &'c Shared,
+        running: &'c Running,
+        upstream: &'c Upstream,
+        keys: PrimaryKeys,
+    ) -> Result<Self, String> {
+        let barrier = Barrier::new(keys.keyring()?);
+        let served = served(running)?;
+        let copy = Self {
+            seal_key: served.keys.in_use().seal_key,
+            served,
+            local: LocalKeys::new(&barrier)?,
+            turn: shared.restorer.turn(false).map_err(failed)?,
+            shared,
+            running,
+            upstream,
+            keys,
+            barrier,
+            chunks: 0,
+            sum: RowSum::default(),
+            has_partial: false,
+        };
+        copy.step(RestoreStep::Begin { id: copy.turn.id }, Vec::new())
+            .await?;
+        tracing::info!("receiving a full copy from the DR primary");
+        Ok(copy)
+    }
+
+    fn layers(&self) -> Layers<'_> {
+        Layers {
+            barrier: &self.barrier,
+            wrapper: &self.served.keys.wrapper,
+        }
+    }
+
+    fn check_seal_key(&self) -> Result<(), String> {
+        if self.served.keys.in_use().seal_key == self.seal_key {
+            return Ok(());
+        }
+        Err("this cluster's seal key was replaced, so the full copy starts again".to_owned())
+    }
+
+    async fn step(&self, step: RestoreStep, more: Vec<Op>) -> Result<bool, String> {
+        let stepped = one_step(&self.running.raft, step, more, || Ok(())).await;
+        stepped.map_err(|error| format!("storing a full copy failed: {error}"))
+    }
+
+    /// Returns the number of rows so far.
+    pub(super) async fn stage(&mut self, rows: Vec<Row>) -> Result<u64, String> {
+        if rows.iter().any(|row| self.local.contains(&row.key)) {
+            return Err("the primary sent a value that is local to each cluster".to_owned());
+        }
+        self.check_seal_key()?;
+        let effects = self.layers().wrap_all(rows, self.seal_key).await?;
+        let (mut chunk, mut bytes) = (Vec::new(), 0);
+        for effect in effects {
+            self.has_partial |= is_partial(&effect);
+            let more = size_of(&effect);
+            let Effect::Put { key, value } = effect else {
+                return Err("the primary sent a deletion in a full copy".to_owned());
+            };
+            if !chunk.is_empty() && bytes + more > 2 * BATCH_BYTES {
+                self.stage_chunk(std::mem::take(&mut chunk)).await?;
+                bytes = 0;
+            }
+            bytes += more;
+            chunk.push((key, value));
+        }
+        if !chunk.is_empty() {
+            self.stage_chunk(chunk).await?;
+        }
+        Ok(self.sum.rows)
+    }
+
+    async fn stage_chunk(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), String> {
+        for (key, value) in &rows {
+            self.sum.add(key, value);
+        }
+        let (id, seq) = (self.turn.id, self.chunks);
+        self.chunks += 1;
+        self.step(RestoreStep::Chunk { id, seq, rows }, Vec::new())
+            .await?;
+        fail_point("dr-chunk-staged");
+        Ok(())
+    }
+
+    pub(super) async fn commit(self, copied: Copied) -> Result<(), String> {
+        let at = copied.at.filter(|_| copied.rows == self.sum.rows);
+        let at = at.ok_or("the full copy is incomplete")?;
+        Box::pin(backup::flush(self.running)).await;
+        for _ in 0..COMMIT_ATTEMPTS {
+            let step = RestoreStep::Commit {
+                id: self.turn.id,
+                rows: self.sum.rows,
+                checksum: self.sum.checksum,
+                puts: copied.puts,
+            };
+            let mut ops = Box::pin(self.core_parameters(&at)).await?;
+            ops.extend(Box::pin(self.local_values()).await?);
+            if self.step(step, ops).await? {
+                tracing::info!(
+                    records = self.sum.rows,
+                    "the full copy from the DR primary has replaced this cluster's data"
+                );
+                return Ok(());
+            }
+        }
+        Err("this cluster's keys keep changing".to_owned())
+    }
+
+    /// The core parameters of the new data, on the condition that the current ones stay.
+    async fn core_parameters(&self, at: &Point) -> Result<Vec<Op>, String> {
+        let (shared, running) = (self.shared, self.running);
+        // First: whatever is read later is as old, or the command fails.
+        let rows = Rows::read(running)?;
+        self.served.keys.catch_up().await.map_err(failed)?;
+        self.check_seal_key()?;
+        let is_first = Position::load(&running.raft).await?.is_none();
+        let mut puts = Vec::new();
+        for name in [SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY] {
+            puts.extend(rows.part(name).ok().map(|value| (name, value.to_vec())));
+        }
+        // A later put replaces an earlier one.
+        puts.extend(self.keys.recovery_rows(shared, running, &rows).await?);
+        let _turn = running.keys_turn.lock().await;
+        let (_, root_key, own) = rotation::open_stored(shared, running)
+            .await
+            .map_err(failed)?;
+        let mut state = ReplicationState::of(&own).map_err(failed)?;
+        if !state.follows(self.upstream) || !self.served.is_on(&running.raft.state()) {
+            return Err(NOT_FOLLOWING.to_owned());
+        }
+        self.keys.note(&mut state);
+        let keyring = self.keys.keyring()?;
+        if is_first || !keyring.has_same_origin(&own) {
+            // The shares of the replaced data have generated them.
+            state.operation_tokens.clear();
+        }
+        let mut keyring = keyring.with_ca_of(&own);
+        state.store(&mut keyring).map_err(failed)?;
+        puts.push((
+            KEYRING,
+            rotation::wrap(shared, &root_key, &keyring, WrappedBy::AvailableSeals)
+                .await
+                .map_err(failed)?,
+        ));
+        let mut ops = rows.ops(Change {
+            checks: vec![SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY, KEYRING],
+            puts,
+            deletes: Vec::new(),
+        });
+        ops.push(position::put(at, Some(self.turn.id))?);
+        Ok(ops)
+    }
+
+    /// The cluster's local values under the primary's keys, on the condition that they stay.
+    async fn local_values(&self) -> Result<Vec<Op>, String> {
+        let (raft, restores) = (&self.running.raft, self.served.restores);
+        let old = Layers {
+            barrier: &self.served.keys.barrier,
+            wrapper: &self.served.keys.wrapper,
+        };
+        let mut keys: Vec<Bytes> = Vec::new();
+        for path in LOCAL_PATHS
+            .into_iter()
+            .filter(|path| !NOT_CARRIED.contains(path))
+        {
+            keys.push(old.barrier.key(path).map_err(failed)?.into());
+            let prefix = old.barrier.prefix(path).map_err(failed)?;
+            keys.extend(
+                raft.keys_at(restores, &prefix, None, MAX_LOCAL_VALUES)
+                    .await
+                    .map_err(failed)?,
+            );
+        }
+        if keys.len() >= MAX_LOCAL_VALUES {
+            return Err(format!(
+                "this cluster has more than {MAX_LOCAL_VALUES} local settings"
+            ));
+        }
+        let (mut ops, mut rows) = (Vec::new(), Vec::new());
+        for key in keys {
+            let Some((index, value)) = raft.get_at(restores, &key).await.map_err(failed)? else {
+                continue;
+            };
+            let path = old.path(&key)?;
+            ops.push(Op::Check {
+                key: key.clone(),
+                expect: Expect::ModIndex(index),
+            });
+            let row = old
+                .open(Effect::Put { key, value })
+                .await
+                .map_err(|error| error.why)?;
+            let plaintext = old.barrier.decrypt(&path, &row.value).map_err(failed)?;
+            rows.push(Row {
+                key: self.barrier.key(&path).map_err(failed)?.into(),
+                value: self
+                    .barrier
+                    .encrypt(&path, &plaintext, 0)
+                    .map_err(failed)?
+                    .into(),
+                form: row.form,
+            });
+        }
+        let effects = self.layers().wrap_all(rows, self.seal_key).await?;
+        if self.has_partial || effects.iter().any(is_partial) {
+            ops.push(self.layers().partly_wrapped()?);
+        }
+        ops.extend(effects.into_iter().map(into_op));
+        Ok(ops)
+    }
+}

@@ -1,0 +1,141 @@
+//! How far a primary's secondaries are behind, and how much of its log they need.
+//!
+//! The leader stores their positions now and then, so that every node holds the log for a secondary that is away.
+
+use std::{collections::BTreeMap, time::Instant};
+
+use serde::{Deserialize, Serialize};
+use strongroom_base::clock;
+use strongroom_core::{
+    request_id::RequestId,
+    storage::{Batch, Layer, Storage},
+};
+
+use super::position::Position;
+use crate::{
+    keys::rows::{STEP, failed},
+    shared::{Running, Served},
+};
+
+const PATH: &str = "core/replication/confirmed";
+/// A position is stored again when it has advanced by this many log entries.
+const STORED_EVERY: u64 = 4096;
+/// How long the log is held after a promotion, so that the other clusters can follow without a full copy.
+const FORK_HELD_MS: u64 = 3600 * 1000;
+/// How much of the log is read to find the oldest change that a secondary lacks.
+const PEEK_BYTES: usize = 4 << 10;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Confirmed {
+    timeline: String,
+    /// By the fingerprint of the secondary's certificate.
+    indexes: BTreeMap<String, u64>,
+}
+
+async fn load(storage: &Storage, timeline: &str) -> Result<BTreeMap<String, u64>, String> {
+    let Some(stored) = storage.get(PATH, Layer::Barrier).await.map_err(failed)? else {
+        return Ok(BTreeMap::new());
+    };
+    let confirmed: Confirmed = serde_json::from_slice(&stored.value).map_err(failed)?;
+    Ok(Some(confirmed.indexes)
+        .filter(|_| confirmed.timeline == timeline)
+        .unwrap_or_default())
+}
+
+/// Updates the links to the secondaries. Returns the index after which they need the log.
+pub(super) async fn update(running: &Running, served: &Served) -> Result<Option<u64>, String> {
+    let (raft, state) = (&running.raft, served.keys.replication());
+    let all = state
+        .authority
+        .iter()
+        .flat_map(|it| it.secondaries.values());
+    let active: Vec<_> = all
+        .filter(|known| known.is_active())
+        .map(|known| &known.certificate)
+        .collect();
+    running
+        .links
+        .secondaries()
+        .retain(|certificate, _| active.contains(&certificate));
+    if state.authority.is_none() {
+        return Ok(None);
+    }
+    let position = Position::load(raft).await?;
+    let is_recent =
+        |fork: &&Position| clock::now_ms() < fork.point.time_ms.saturating_add(FORK_HELD_MS);
+    let fork = position
+        .as_ref()
+        .filter(is_recent)
+        .map(|fork| fork.written_at);
+    let (storage, timeline) = (served.core.storage(), raft.state().timeline());
+    let stored = load(storage, &hex::encode(timeline)).await?;
+    let last = match position.filter(|_| state.is_secondary()) {
+        Some(demotion) => demotion.written_at,
+        None => raft.state().applied(),
+    };
+    let leads = raft.role().is_ready_leader;
+    let (mut needed, mut is_due) = (BTreeMap::new(), false);
+    for certificate in active {
+        let known = stored.get(certificate).copied().unwrap_or_default();
+        let link = running.links.secondary(certificate, |link| {
+            link.enter(timeline);
+            // The stored index may be that of a full copy that was never completed.
+            if !link.is_connected() && known > link.copied_at {
+                link.confirmed = link.confirmed.max(known);
+            }
+            link.clone()
+        });
+        let index = link.confirmed.max(link.copied_at);
+        if index > 0 {
+            needed.insert(certificate.clone(), index);
+            is_due |= known == 0 || index >= known + STORED_EVERY;
+        }
+        let behind = match link.behind {
+            _ if !leads || link.confirmed >= last => None,
+            Some(behind) if link.confirmed <= behind.0 => Some(behind),
+            Some(_) | None => oldest_change(running, link.confirmed)
+                .await
+                .map(|ms| (link.confirmed, ms)),
+        };
+        running
+            .links
+            .secondary(certificate, |link| link.behind = behind);
+    }
+    let held = needed.values().copied().chain(fork).min();
+    if leads && is_due {
+        let confirmed = Confirmed {
+            timeline: hex::encode(timeline),
+            indexes: needed,
+        };
+        let mut batch = Batch::default();
+        batch.put(
+            PATH,
+            serde_json::to_vec(&confirmed).map_err(failed)?,
+            Layer::Barrier,
+        );
+        storage
+            .commit(batch, &RequestId::random(), Instant::now() + STEP)
+            .await
+            .map_err(failed)?;
+    }
+    Ok(held)
+}
+
+/// The time of the first change after `index`, or now if that is unknown; `None`: there is none.
+async fn oldest_change(running: &Running, index: u64) -> Option<u64> {
+    let now = clock::now_ms();
+    match running.raft.changes(index, PEEK_BYTES).await {
+        Ok(found)
+            if index > 0
+                && found.changes.is_empty()
+                && found.through >= running.raft.state().applied() =>
+        {
+            None
+        }
+        Ok(found) if index > 0 => {
+            let first = found.changes.first().map(|change| change.time_ms);
+            Some(first.filter(|ms| *ms > 0).map_or(now, |ms| ms.min(now)))
+        }
+        Ok(_) | Err(_) => Some(now),
+    }
+}

@@ -1,0 +1,65 @@
+//! The metrics of replication. Only the leader has connections, so the gauges about them are 0 on other nodes.
+
+use std::time::Duration;
+
+use metrics::{counter, describe_counter, describe_gauge, gauge};
+use strongroom_core::ports::replication::{DrConnection, DrMode, DrStatus};
+
+const PRIMARY: &str = "vault.core.replication.dr.primary";
+const SECONDARY: &str = "vault.core.replication.dr.secondary";
+const LAST_WAL: &str = "vault.replication.wal.last_dr_wal";
+const LAST_REMOTE_WAL: &str = "vault.replication.fsm.last_remote_wal";
+const LAG: &str = "strongroom.replication.lag_seconds";
+const DISCONNECTED: &str = "strongroom.replication.disconnected";
+const UNPROTECTED: &str = "strongroom.replication.unprotected";
+const FULL_COPIES: &str = "strongroom.replication.full_copies_total";
+
+pub(super) fn describe() {
+    describe_gauge!(PRIMARY, "1 if the cluster is a DR primary");
+    describe_gauge!(SECONDARY, "1 if the cluster is a DR secondary");
+    describe_gauge!(LAST_WAL, "Last log index of a cluster with DR replication");
+    describe_gauge!(
+        LAST_REMOTE_WAL,
+        "Index in the primary's log through which a DR secondary has all changes"
+    );
+    describe_gauge!(
+        LAG,
+        "On the leader, how far the DR secondary, or the slowest one, is behind the primary"
+    );
+    describe_gauge!(
+        DISCONNECTED,
+        "On the leader, the number of DR peers that are not connected"
+    );
+    describe_gauge!(
+        UNPROTECTED,
+        "1 on the leader of a DR primary without a secondary, or of a DR secondary without a primary or a complete copy"
+    );
+    describe_counter!(
+        FULL_COPIES,
+        "Full copies that this node has started to send or to receive"
+    );
+    counter!(FULL_COPIES).increment(0);
+}
+
+pub(super) fn full_copy() {
+    counter!(FULL_COPIES).increment(1);
+}
+
+pub(super) fn record(status: &DrStatus, leads: bool) {
+    let flag = |is_set: bool| f64::from(u8::from(is_set));
+    gauge!(PRIMARY).set(flag(status.mode == DrMode::Primary));
+    gauge!(SECONDARY).set(flag(status.mode == DrMode::Secondary));
+    gauge!(LAST_WAL).set(status.last_wal as f64);
+    gauge!(LAST_REMOTE_WAL).set(status.last_remote_wal as f64);
+    let peers = status.secondaries.iter().chain(&status.primaries);
+    let disconnected =
+        peers.filter(|peer| leads && peer.connection_status == DrConnection::Disconnected);
+    gauge!(DISCONNECTED).set(disconnected.count() as f64);
+    gauge!(LAG).set(Duration::from_millis(if leads { status.lag_ms } else { 0 }).as_secs_f64());
+    let is_unprotected = match status.mode {
+        DrMode::Disabled => false,
+        DrMode::Primary => status.known_secondaries.is_empty(),
+        DrMode::Secondary => status.primaries.is_empty() || !status.promotable,
+    };
+    gauge!(UNPROTECTED).set(flag(leads && is_unprotected));
+}

@@ -1,0 +1,183 @@
+//! DR replication to a cluster with its own seal: starts and stops the tasks that the cluster's state calls for.
+//!
+//! A secondary's leader ([`follow`]) connects to its primary's leader ([`source`]), which sends barrier ciphertext without the seal's
+//! layer ([`rows`]). [`operations`] change the [state](crate::keys::replication).
+//!
+//! Invariants
+//! - A secondary's replicated values equal the primary's at its [`position`], which is written in the same command.
+//! - Every command of a secondary is conditional on its keyring, so none follows a promotion.
+//! - A primary never waits for a secondary.
+
+mod activation;
+mod apply;
+mod credentials;
+mod dial;
+mod drain;
+mod follow;
+mod full_copy;
+mod lag;
+pub(crate) mod links;
+mod measure;
+mod membership;
+mod old_secondary;
+pub(crate) mod operations;
+mod position;
+mod primary_keys;
+mod probe;
+mod promotion;
+mod protection;
+mod replaced;
+mod rows;
+mod send;
+mod source;
+mod state_change;
+pub(crate) mod status;
+pub(crate) mod takeover;
+mod verdict;
+mod wire;
+
+use std::{sync::Arc, time::Duration};
+
+use strongroom_raft::{GuestProtocol, PeerStream};
+use tokio::{sync::mpsc, task::JoinSet};
+
+use crate::{
+    keys::replication::{ReplicationState, Upstream},
+    shared::{Running, Shared},
+    unsealed::log_hold::Consumer,
+};
+
+const POLL: Duration = Duration::from_millis(250);
+/// Authenticated connections that are served at once: each secondary may have an old and a new one.
+const MAX_SESSIONS: usize = 4 * operations::MAX_SECONDARIES;
+
+/// A task that runs while the cluster has certain credentials. Dropping it stops the task.
+#[derive(Default)]
+struct Worker {
+    certificate: Option<String>,
+    task: JoinSet<()>,
+}
+
+impl Worker {
+    fn keep<F>(&mut self, wanted: Option<&Upstream>, start: impl FnOnce(Upstream) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        reap(&mut self.task);
+        if self.certificate.as_ref() == wanted.map(|upstream| &upstream.certificate) {
+            return;
+        }
+        *self = Self::default();
+        if let Some(upstream) = wanted {
+            self.certificate = Some(upstream.certificate.clone());
+            self.task.spawn(Box::pin(start(upstream.clone())));
+        }
+    }
+}
+
+/// Forgets the tasks that have ended, and passes on a panic.
+fn reap(tasks: &mut JoinSet<()>) {
+    while let Some(ended) = tasks.try_join_next() {
+        if let Some(panic) = ended.err().and_then(|error| error.try_into_panic().ok()) {
+            std::panic::resume_unwind(panic);
+        }
+    }
+}
+
+/// Runs as long as the node.
+pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+    measure::describe();
+    let (guests, incoming) = mpsc::channel(MAX_SESSIONS);
+    tokio::join!(
+        accept(&shared, &running, incoming),
+        supervise(&shared, &running, &guests),
+        observe(&running)
+    );
+}
+
+async fn accept(
+    shared: &Arc<Shared>,
+    running: &Arc<Running>,
+    mut incoming: mpsc::Receiver<PeerStream>,
+) {
+    let mut sessions = JoinSet::new();
+    while let Some(stream) = incoming.recv().await {
+        reap(&mut sessions);
+        if sessions.len() < MAX_SESSIONS {
+            let session = source::serve(Arc::clone(shared), Arc::clone(running), stream);
+            sessions.spawn(Box::pin(session));
+        }
+    }
+}
+
+async fn supervise(
+    shared: &Arc<Shared>,
+    running: &Arc<Running>,
+    guests: &mpsc::Sender<PeerStream>,
+) {
+    let (mut follower, mut announcer) = (Worker::default(), Worker::default());
+    let mut listens_under = None;
+    loop {
+        // Whichever comes first.
+        let _ = tokio::time::timeout(POLL, running.links.changed.notified()).await;
+        let leads = running.raft.role().is_ready_leader;
+        let state = match running.served() {
+            Some(served) => served.keys.replication(),
+            // A full copy has just replaced the data; the tasks wait for its keys.
+            None if leads => continue,
+            None => Arc::default(),
+        };
+        listen(running, &state, guests, &mut listens_under);
+        let both = || (Arc::clone(shared), Arc::clone(running));
+        follower.keep(state.upstream.as_ref().filter(|_| leads), |upstream| {
+            let (shared, running) = both();
+            follow::run(shared, running, upstream)
+        });
+        let former = state.former.as_ref().filter(|_| leads);
+        announcer.keep(former.map(|former| &former.upstream), |upstream| {
+            let (shared, running) = both();
+            takeover::announce(shared, running, upstream)
+        });
+    }
+}
+
+/// Has the cluster port accept the secondaries of the cluster's CA, if it has one. `current`: the CA that it accepts.
+fn listen(
+    running: &Running,
+    state: &ReplicationState,
+    guests: &mpsc::Sender<PeerStream>,
+    current: &mut Option<String>,
+) {
+    let authority = state.authority.as_ref();
+    let wanted = authority.map(|authority| &authority.ca_certificate);
+    if current.as_ref() == wanted {
+        return;
+    }
+    *current = wanted.cloned();
+    let tls = authority.map(credentials::server_tls).transpose();
+    let tls = tls.unwrap_or_else(|error| {
+        tracing::error!(%error, "secondaries cannot connect to this node");
+        None
+    });
+    let protocol = tls.map(|tls| GuestProtocol::new(wire::ALPN, tls, guests.clone()));
+    running.raft.set_guest_protocol(protocol);
+}
+
+/// Keeps the log hold, the lag and the metrics current.
+async fn observe(running: &Running) {
+    loop {
+        tokio::time::sleep(POLL).await;
+        let Some(served) = running.served() else {
+            continue;
+        };
+        match Box::pin(lag::update(running, &served)).await {
+            Ok(held) => running
+                .log_hold
+                .set(&running.raft, Consumer::Replication, held),
+            Err(error) => tracing::debug!(%error, "reading the secondaries' positions failed"),
+        }
+        if let Ok(status) = status::of(running, &served).await {
+            measure::record(&status, running.raft.role().is_ready_leader);
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Protects a serving primary from the promotion of a secondary that runs version 0.2.0.
+//!
+//! That version promotes itself at once unless the response to its probe has a demotion, and it probes only without `force`. So the
+//! primary decides in its place.
+
+use std::time::{Duration, Instant};
+
+use super::{operations::Operation, position, probe::PAUSE, wire::Point};
+use crate::keys::rows::failed;
+
+/// Half of the time that the secondary waits for the response.
+const CATCH_UP: Duration = Duration::from_millis(1500);
+
+impl Operation<'_> {
+    /// The point that the secondary must reach: this cluster's demotion, if the secondary keeps up. Otherwise this cluster keeps serving,
+    /// and returns a point on no timeline, so that the promotion fails.
+    pub(super) async fn end_for_old_secondary(&self, certificate: &str) -> Result<Point, String> {
+        let (raft, links) = (&self.running.raft, &self.running.links);
+        let (applied, until) = (raft.state().applied(), Instant::now() + CATCH_UP);
+        while !links.secondary(certificate, |it| {
+            it.is_connected() && it.confirmed >= applied
+        }) {
+            if Instant::now() >= until {
+                tracing::warn!("prevented the promotion of a DR secondary that has not caught up");
+                return Ok(Point::default());
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        // The state shows the result, also if a concurrent probe has demoted the cluster.
+        if let Err(error) = self.demote().await {
+            tracing::warn!(%error, "stepping aside for a DR secondary failed");
+        }
+        self.served.keys.catch_up().await.map_err(failed)?;
+        let demotion = position::demotion(raft, &self.served.keys.replication()).await?;
+        Ok(demotion.map(|position| position.point).unwrap_or_default())
+    }
+}

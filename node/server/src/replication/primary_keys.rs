@@ -1,0 +1,222 @@
+//! The keys that a primary shares: barrier keys, the recovery key, and with them its epoch and addresses.
+//!
+//! Seal keys, the root key and the CAs never leave a cluster. Neither does an unseal key: a Shamir primary sends a digest of it.
+
+use strongroom_backup::snapshot::SEAL_CONFIG;
+use strongroom_client::address::host_and_port;
+use strongroom_core::ports::RECOVERY_KEY_LEN;
+use strongroom_raft::Op;
+use strongroom_seal::{
+    config::{KeptBy, Recovery, SealConfig, SealKey},
+    constant_time_eq,
+    hsm::shared_key,
+    keyring::{Keyring, RootKey},
+};
+use zeroize::Zeroizing;
+
+use super::wire::Keys;
+use crate::{
+    keys::{
+        bundle::RECOVERY_KEY,
+        replication::{Authority, ReplicationState},
+        rows::{Change, Rows, failed},
+    },
+    rotation,
+    shared::{Running, Shared},
+};
+
+/// Where secondaries reach this cluster.
+pub(super) fn addresses(
+    running: &Running,
+    authority: Option<&Authority>,
+) -> Result<Vec<String>, String> {
+    if let Some(authority) = authority.filter(|it| !it.cluster_addr.is_empty()) {
+        return Ok(vec![host_and_port(&authority.cluster_addr)?]);
+    }
+    let members = running.raft.status().members.into_iter();
+    let mut addresses: Vec<_> = members.map(|member| member.info.cluster_addr).collect();
+    addresses.sort_unstable();
+    Ok(addresses)
+}
+
+/// This cluster's keys for a secondary, and their terms.
+pub(super) async fn export(
+    shared: &Shared,
+    running: &Running,
+    transit_key: &RootKey,
+    addresses: &[String],
+) -> Result<(Keys, Vec<u32>), String> {
+    let _turn = running.keys_turn.lock().await;
+    let (bundle, _, keyring) = rotation::open_stored(shared, running)
+        .await
+        .map_err(failed)?;
+    let state = ReplicationState::of(&keyring).map_err(failed)?;
+    let rows = Rows::read(running)?;
+    let config = rows.config()?;
+    let record = shared
+        .hsm
+        .unwrap_core(RECOVERY_KEY, rows.part(RECOVERY_KEY)?)
+        .await;
+    let mut record = record.map_err(failed)?;
+    if record.len() == RECOVERY_KEY_LEN {
+        record = shared_key::record(&config, &record);
+    }
+    let terms = terms(&keyring);
+    let keys = Keys {
+        keyring: keyring
+            .for_secondary()
+            .encrypt(transit_key)
+            .map_err(failed)?,
+        recovery_key: record.to_vec(),
+        shares: config.recovery().shares.into(),
+        threshold: config.recovery().threshold.into(),
+        level: config.level(),
+        epoch: state.epoch,
+        superseded_by: state.superseded_by,
+        addresses: addresses.to_vec(),
+        index: bundle.keyring_at,
+        is_demoted: state.is_secondary(),
+        set_id: state.set_id,
+    };
+    Ok((keys, terms))
+}
+
+pub(super) fn terms(keyring: &Keyring) -> Vec<u32> {
+    keyring.terms().iter().map(|term| term.term).collect()
+}
+
+/// Whether the cluster's shares unseal it, or will when a seal migration has ended.
+fn needs_own_shares(config: &SealConfig) -> bool {
+    let keys = config.active().into_iter().chain(config.prepared());
+    keys.flat_map(SealKey::parts)
+        .filter_map(|part| part.kept.as_ref())
+        .any(|kept| kept.by == KeptBy::Shares)
+}
+
+/// The keys of a primary, on a secondary.
+pub(super) struct PrimaryKeys {
+    transit_key: RootKey,
+    message: Keys,
+    recovery_key: Zeroizing<Vec<u8>>,
+    pub(super) terms: Vec<u32>,
+}
+
+impl PrimaryKeys {
+    /// Refuses the keys of a primary that this cluster must not follow.
+    pub(super) fn accept(
+        mut message: Keys,
+        transit_key: RootKey,
+        running: &Running,
+        state: &ReplicationState,
+    ) -> Result<Self, String> {
+        let level = running.bundle.load().config.level();
+        if message.level > level {
+            return Err(format!(
+                "the primary is at feature level {}, and this cluster at {level}; upgrade and finalize this cluster",
+                message.level
+            ));
+        } else if message.epoch < state.epoch {
+            return Err(format!(
+                "the primary is at epoch {}, and this cluster at {}",
+                message.epoch, state.epoch
+            ));
+        }
+        Ok(Self {
+            terms: terms(&Keyring::decrypt(&transit_key, &message.keyring).map_err(failed)?),
+            recovery_key: Zeroizing::new(std::mem::take(&mut message.recovery_key)),
+            transit_key,
+            message,
+        })
+    }
+
+    pub(super) fn keyring(&self) -> Result<Keyring, String> {
+        Keyring::decrypt(&self.transit_key, &self.message.keyring).map_err(failed)
+    }
+
+    /// See [`Keys::index`].
+    pub(super) fn index(&self) -> u64 {
+        self.message.index
+    }
+
+    /// Records the primary's epoch and addresses in `state`. Returns whether that changes it.
+    pub(super) fn note(&self, state: &mut ReplicationState) -> bool {
+        let Keys {
+            epoch,
+            superseded_by,
+            addresses,
+            ..
+        } = &self.message;
+        // At its own epoch, the primary has only stepped aside: no cluster has been promoted yet.
+        let superseded_by = if superseded_by == epoch {
+            0
+        } else {
+            *superseded_by
+        };
+        let mut has_changed = (state.epoch, state.superseded_by) != (*epoch, superseded_by);
+        (state.epoch, state.superseded_by) = (*epoch, superseded_by);
+        if let Some(upstream) = state
+            .upstream
+            .as_mut()
+            .filter(|it| !it.is_pinned && !addresses.is_empty())
+        {
+            has_changed |= upstream.addresses != *addresses;
+            upstream.addresses.clone_from(addresses);
+        }
+        has_changed
+    }
+
+    /// The core parameters that make the primary's shares this cluster's; none if they are, if the primary has none, or if its own
+    /// shares unseal it.
+    pub(super) async fn recovery_rows(
+        &self,
+        shared: &Shared,
+        running: &Running,
+        rows: &Rows,
+    ) -> Result<Vec<(&'static str, Vec<u8>)>, String> {
+        let config = rows.config()?;
+        if self.message.shares == 0 || needs_own_shares(&config) {
+            return Ok(Vec::new());
+        }
+        let recovery = Recovery {
+            shares: self.message.shares.try_into().map_err(failed)?,
+            threshold: self.message.threshold.try_into().map_err(failed)?,
+        };
+        let _turn = running.keys_turn.lock().await;
+        let own = shared
+            .hsm
+            .unwrap_core(RECOVERY_KEY, rows.part(RECOVERY_KEY)?)
+            .await;
+        if constant_time_eq(&own.map_err(failed)?, &self.recovery_key)
+            && config.recovery() == recovery
+        {
+            return Ok(Vec::new());
+        }
+        let json = config.shared_as(recovery).to_json().map_err(failed)?;
+        SealConfig::from_json(&json).map_err(failed)?;
+        let version = config.active().map_or(0, |key| key.version);
+        let wrapped = shared
+            .hsm
+            .wrap_core_by(version, RECOVERY_KEY, &self.recovery_key)
+            .await;
+        Ok(vec![
+            (SEAL_CONFIG, json),
+            (RECOVERY_KEY, wrapped.map_err(failed)?),
+        ])
+    }
+
+    /// [`PrimaryKeys::recovery_rows`] as conditional operations.
+    pub(super) async fn recovery_ops(
+        &self,
+        shared: &Shared,
+        running: &Running,
+    ) -> Result<Vec<Op>, String> {
+        let rows = Rows::read(running)?;
+        let puts = self.recovery_rows(shared, running, &rows).await?;
+        let checks = puts.iter().map(|(name, _)| *name).collect();
+        Ok(rows.ops(Change {
+            checks,
+            puts,
+            deletes: Vec::new(),
+        }))
+    }
+}

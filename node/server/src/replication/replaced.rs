@@ -1,0 +1,66 @@
+//! Snapshots of the data that a full copy replaces, if the primary may lack some of it.
+//!
+//! Invariants
+//! - Only an operator deletes them: each may be the only copy of writes that were never replicated.
+//! - A node saves the same data once, so a copy that keeps failing does not fill the disk.
+
+use std::os::unix::fs::DirBuilderExt as _;
+
+use strongroom_base::errors::chain;
+use strongroom_core::snapshot_auto::Schedule;
+
+use super::{credentials::fingerprint, position::Position};
+use crate::{
+    keys::{replication::Upstream, rows::failed},
+    process::files,
+    shared::{Running, Shared},
+    unsealed::{auto, retained::REPLACED},
+};
+
+/// The file beside the folder [`REPLACED`] with the name of the data that was saved last.
+const LAST_SAVED: &str = "replaced.last";
+
+/// Names a secondary's data. Without a position, it has not changed since the activation.
+pub(super) fn name_of(position: Option<&Position>, upstream: &Upstream) -> String {
+    match position {
+        Some(Position { point, .. }) => format!("{}-{}", point.timeline, point.index),
+        None => fingerprint(&upstream.certificate),
+    }
+}
+
+pub(super) fn is_saved(shared: &Shared, name: &str) -> Result<bool, String> {
+    let last = files::read_if_there(&shared.config.storage.path, LAST_SAVED);
+    let last = last.map_err(|error| format!("reading {LAST_SAVED} failed: {error}"))?;
+    Ok(last.is_some_and(|last| last == name.as_bytes()))
+}
+
+/// Saves this cluster's data in a snapshot on this node, and records its [name](name_of).
+pub(super) async fn save(shared: &Shared, running: &Running, name: &str) -> Result<(), String> {
+    let dir = shared.config.storage.path.join(REPLACED);
+    let schedule = Schedule {
+        path_prefix: dir.display().to_string(),
+        file_prefix: REPLACED.to_owned(),
+        retain: u32::MAX,
+        local_max_space: u64::MAX,
+        interval: 0,
+        location: String::new(),
+        revision: None,
+    };
+    let saved = async {
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&dir)
+            .map_err(failed)?;
+        let file = Box::pin(auto::save_once(shared, running, &schedule)).await;
+        let file = file.map_err(|error| format!("{}: {}", dir.display(), chain(&error)))?;
+        files::write_atomically(&shared.config.storage.path, LAST_SAVED, name.as_bytes())
+            .map_err(failed)?;
+        Ok::<_, String>(file)
+    };
+    let file = saved
+        .await
+        .map_err(|why| format!("saving the data that a full copy would replace failed: {why}"))?;
+    tracing::warn!(path = %dir.join(&file).display(), "this cluster has data that its primary lacks; saved a snapshot before replacing it");
+    Ok(())
+}

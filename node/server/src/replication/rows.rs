@@ -1,0 +1,211 @@
+//! Translates stored values between two seals: the primary removes its seal's layer, and the secondary adds the same kind of layer.
+//!
+//! Invariant: names and barrier ciphertext stay as they are, and no value gets a weaker layer than it had.
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use strongroom_base::errors::chain;
+use strongroom_core::storage::{LOCAL_PATHS, PARTLY_WRAPPED};
+use strongroom_raft::{Effect, Op};
+use strongroom_seal::{
+    barrier::{Barrier, core_key},
+    hsm::HsmError,
+    wrap::{self, SealWrapper},
+};
+
+use super::wire::{Form, Row};
+use crate::{cluster::candidate::is_transient, keys::rows::failed};
+
+/// Values that the HSM is given at a time.
+const AT_ONCE: usize = 16;
+
+/// Recognizes the stored keys that are not replicated, without decrypting names.
+pub(super) struct LocalKeys(Vec<Vec<u8>>);
+
+impl LocalKeys {
+    pub(super) fn new(barrier: &Barrier) -> Result<Self, String> {
+        let mut prefixes = vec![core_key("")];
+        for path in LOCAL_PATHS {
+            prefixes.push(barrier.key(path).map_err(failed)?);
+            prefixes.push(barrier.prefix(path).map_err(failed)?);
+        }
+        Ok(Self(prefixes))
+    }
+
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.0.iter().any(|prefix| key.starts_with(prefix))
+    }
+}
+
+/// Why a value's layer could not be removed.
+pub(super) struct OpenError {
+    pub(super) why: String,
+    /// It is damaged, or its seal key is gone.
+    pub(super) is_lasting: bool,
+}
+
+/// The keys that name values and wrap them.
+#[derive(Clone, Copy)]
+pub(super) struct Layers<'k> {
+    pub(super) barrier: &'k Barrier,
+    pub(super) wrapper: &'k SealWrapper,
+}
+
+impl Layers<'_> {
+    pub(super) fn path(self, key: &[u8]) -> Result<String, String> {
+        let path = self.barrier.path(key).map_err(failed)?;
+        path.ok_or_else(|| "a core parameter is never replicated".to_owned())
+    }
+
+    /// The rows to send for `effects`, in order.
+    pub(super) async fn open_all(self, effects: Vec<Effect>) -> Result<Vec<Row>, OpenError> {
+        let each: Vec<_> = effects
+            .into_iter()
+            .map(|effect| self.open(effect))
+            .collect();
+        stream::iter(each).buffered(AT_ONCE).try_collect().await
+    }
+
+    pub(super) async fn open(self, effect: Effect) -> Result<Row, OpenError> {
+        let (key, form, value) = match effect {
+            Effect::Delete { key } => (key, Form::Deleted, Bytes::new()),
+            Effect::Put { key, value } if wrap::wrapped_by(&value).is_none() => {
+                (key, Form::Barrier, value)
+            }
+            Effect::Put { key, value } => {
+                let lasting = |why| OpenError {
+                    why,
+                    is_lasting: true,
+                };
+                let path = self.path(&key).map_err(lasting)?;
+                let opened = Box::pin(self.unwrap(&path, &value)).await;
+                let (form, value) = opened.map_err(|error| OpenError {
+                    why: chain(&error),
+                    is_lasting: !is_transient(&error),
+                })?;
+                (key, form, value)
+            }
+        };
+        Ok(Row {
+            key,
+            value,
+            form: form.into(),
+        })
+    }
+
+    async fn unwrap(self, path: &str, stored: &[u8]) -> Result<(Form, Bytes), HsmError> {
+        if wrap::is_direct(stored) {
+            return Ok((
+                Form::Direct,
+                self.wrapper.unwrap_direct(path, stored).await?,
+            ));
+        }
+        match self.wrapper.unwrap(path, stored).await {
+            Err(HsmError::Rejected) => {
+                Ok((Form::HsmSealed, self.wrapper.hsm_open(path, stored).await?))
+            }
+            opened => Ok((Form::SealWrapped, opened?)),
+        }
+    }
+
+    /// What to store for `rows`, in order. `seal_key`: the version of the active seal key.
+    pub(super) async fn wrap_all(
+        self,
+        rows: Vec<Row>,
+        seal_key: u32,
+    ) -> Result<Vec<Effect>, String> {
+        let each: Vec<_> = rows
+            .into_iter()
+            .map(|row| self.wrap(row, seal_key))
+            .collect();
+        stream::iter(each).buffered(AT_ONCE).try_collect().await
+    }
+
+    async fn wrap(self, row: Row, seal_key: u32) -> Result<Effect, String> {
+        let Row { key, value, form } = row;
+        let form = Form::try_from(form)
+            .map_err(|_| "the primary sent an unknown layer; upgrade this cluster")?;
+        let wrapper = self.wrapper;
+        let wrapped = match form {
+            Form::Deleted => return Ok(Effect::Delete { key }),
+            Form::Barrier => return Ok(Effect::Put { key, value }),
+            Form::SealWrapped => Box::pin(wrapper.wrap(&self.path(&key)?, &value)).await,
+            Form::HsmSealed => Box::pin(wrapper.hsm_seal(&self.path(&key)?, &value)).await,
+            Form::Direct => Box::pin(wrapper.wrap_direct(&self.path(&key)?, &value)).await,
+        };
+        let value =
+            wrapped.map_err(|error| format!("seal-wrapping a value failed: {}", chain(&error)))?;
+        if wrap::wrapped_by(&value).is_some_and(|version| version < seal_key) {
+            return Err("the HSM is temporarily using an older seal key".to_owned());
+        }
+        Ok(Effect::Put {
+            key,
+            value: value.into(),
+        })
+    }
+
+    /// The note that has a later rewrap complete the values that only some seals have wrapped.
+    pub(super) fn partly_wrapped(self) -> Result<Op, String> {
+        Ok(Op::Put {
+            key: self.barrier.key(PARTLY_WRAPPED).map_err(failed)?.into(),
+            value: self
+                .barrier
+                .encrypt(PARTLY_WRAPPED, &[], 0)
+                .map_err(failed)?
+                .into(),
+        })
+    }
+}
+
+pub(super) fn key_of(effect: &Effect) -> &[u8] {
+    let (Effect::Put { key, .. } | Effect::Delete { key }) = effect;
+    key
+}
+
+/// Bytes that it adds to a command, about.
+pub(super) fn size_of(effect: &Effect) -> usize {
+    const FRAMING: usize = 16;
+    match effect {
+        Effect::Put { key, value } => key.len() + value.len() + FRAMING,
+        Effect::Delete { key } => key.len() + FRAMING,
+    }
+}
+
+pub(super) fn is_partial(effect: &Effect) -> bool {
+    matches!(effect, Effect::Put { value, .. } if wrap::is_partial(value))
+}
+
+pub(super) fn into_op(effect: Effect) -> Op {
+    match effect {
+        Effect::Put { key, value } => Op::Put { key, value },
+        Effect::Delete { key } => Op::Delete { key },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use strongroom_seal::keyring::Keyring;
+
+    use super::*;
+
+    #[test]
+    fn core_parameters_and_local_paths_are_recognized_by_their_stored_keys() {
+        let barrier = Barrier::new(Keyring::generate(0, b"", b"").unwrap());
+        let local = LocalKeys::new(&barrier).unwrap();
+        assert!(local.contains(&core_key("core/keyring")));
+        for (path, is_local) in [
+            ("sys/rewrap", true),
+            ("sys/seal-keys/3", true),
+            ("core/backup/location/x", true),
+            ("sys/rewrap2", false),
+            ("sys/token/id/x", false),
+            ("core/mounts/x", false),
+        ] {
+            assert_eq!(
+                local.contains(&barrier.key(path).unwrap()),
+                is_local,
+                "{path}"
+            );
+        }
+    }
+}

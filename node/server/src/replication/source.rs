@@ -1,0 +1,349 @@
+//! The primary's side of a connection: authenticates the secondary, and carries what [`send`] produces.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::StreamExt as _;
+use strongroom_base::clock;
+use strongroom_core::ports::ClusterError;
+use strongroom_raft::PeerStream;
+use strongroom_seal::{constant_time_eq, keyring::RootKey};
+use tokio::{sync::mpsc, time::timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    credentials::fingerprint,
+    dial::own_addresses,
+    measure,
+    operations::Operation,
+    position::{self, Position, Relation},
+    protection,
+    send::{self, Sender},
+    state_change::{change, served},
+    takeover,
+    wire::{self, Ack, Down, DownMessage, HEARTBEAT, Hello, Purpose, Stop, Welcome},
+};
+use crate::{
+    keys::{
+        replication::{KnownSecondary, ReplicationState},
+        rows::failed,
+    },
+    shared::{Running, Shared},
+};
+
+/// For each step before the data flows.
+const STEP: Duration = Duration::from_secs(10);
+/// A secondary may take this long for one message: its HSM may be slow.
+const SILENCE: Duration = Duration::from_secs(120);
+/// How long a secondary that keeps acknowledging is given for the messages in the socket buffers, which may be megabytes. Closing
+/// earlier would reset the connection, and lose the end of a full copy.
+const LINGER: Duration = Duration::from_secs(3600);
+/// Messages that wait for the connection.
+const QUEUE: usize = 2;
+
+type Connection = wire::Connection<PeerStream>;
+
+/// The ID and the record of the secondary that has this certificate.
+pub(super) fn known<'s>(
+    state: &'s ReplicationState,
+    certificate: &str,
+) -> Result<(&'s str, &'s KnownSecondary), Stop> {
+    let mut all = state
+        .authority
+        .iter()
+        .flat_map(|authority| &authority.secondaries);
+    match all.find(|(_, known)| known.certificate == certificate) {
+        Some((id, known)) => Ok((id, known)),
+        None => Err(Stop::Refused(
+            "this secondary was revoked, or its activation token has expired".to_owned(),
+        )),
+    }
+}
+
+/// Serves one connection to its end.
+pub(super) async fn serve(shared: Arc<Shared>, running: Arc<Running>, stream: PeerStream) {
+    let presented = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(<[_]>::first);
+    let Some(certificate) = presented.map(fingerprint) else {
+        return;
+    };
+    let mut connection = wire::framed(stream);
+    let Ok(hello) = wire::receive::<Hello>(&mut connection, STEP).await else {
+        return;
+    };
+    // Any node takes the report of a promotion: the address that the promoted cluster has may not be the leader's.
+    // A probe must get its response during an election too.
+    let for_any_node = [Purpose::Promoted, Purpose::Probe].map(i32::from);
+    let last = if running.raft.role().is_ready_leader || for_any_node.contains(&hello.purpose) {
+        match Box::pin(respond(
+            &shared,
+            &running,
+            &certificate,
+            &hello,
+            &mut connection,
+        ))
+        .await
+        {
+            Ok(Some(welcome)) => Down::Welcome(welcome),
+            Ok(None) => return,
+            Err(stop) => {
+                tracing::debug!(why = stop.why(), "a secondary's request failed");
+                stop.into()
+            }
+        }
+    } else {
+        Down::NotLeader(true)
+    };
+    // The secondary reports the failure.
+    let _ = wire::send(&mut connection, DownMessage::from(last), STEP).await;
+}
+
+/// `None`: the session is over.
+async fn respond(
+    shared: &Shared,
+    running: &Running,
+    certificate: &str,
+    hello: &Hello,
+    connection: &mut Connection,
+) -> Result<Option<Welcome>, Stop> {
+    let served = served(running)?;
+    let current = served.core.storage().linearize(Instant::now() + STEP).await;
+    current.map_err(failed)?;
+    served.keys.catch_up().await.map_err(failed)?;
+    let state = served.keys.replication();
+    let (id, known) = known(&state, certificate)?;
+    let purpose = Purpose::try_from(hello.purpose)
+        .map_err(|_| "the request is unknown; upgrade the primary")?;
+    let secret = fingerprint(&hello.secret);
+    let is_new = purpose == Purpose::Activate && !known.is_active();
+    if !is_new && !constant_time_eq(known.secret.as_bytes(), secret.as_bytes()) {
+        tracing::warn!(
+            secondary = id,
+            "rejected an activation token that was already used"
+        );
+        return Err(Stop::Refused(USED.to_owned()));
+    }
+    let seal = protection::reported(hello);
+    running
+        .links
+        .secondary(certificate, |link| link.seal = seal);
+    if matches!(purpose, Purpose::Activate | Purpose::Replicate) && !known.allow_without_hsm {
+        let config = &running.bundle.load().config;
+        protection::check(seal, protection::of(config), purpose, config.level()).map_err(
+            |why| {
+                Stop::Refused(format!(
+                    "{why}; use an activation token with allow_without_hsm=true"
+                ))
+            },
+        )?;
+    }
+    let deadline = Instant::now() + STEP;
+    match purpose {
+        Purpose::Activate if is_new => {
+            activate(shared, running, (id, certificate), hello, deadline)
+                .await
+                .map_err(stopped)?
+        }
+        // The response to its first attempt was lost.
+        Purpose::Activate => {}
+        // Never a refusal: the promoted cluster must keep reporting that this one serves clients.
+        Purpose::Promoted => {
+            // This cluster's own epoch is recorded only for a promotion that has not happened yet.
+            let is_rival = hello.epoch == state.epoch && hello.position.is_none();
+            let epoch = hello.epoch.saturating_add(is_rival.into());
+            takeover::report(shared, running, epoch, deadline).await?;
+        }
+        Purpose::Resume => {
+            let operation = Operation::begin(shared, deadline).await.map_err(stopped)?;
+            operation.resume(hello.epoch).await.map_err(stopped)?;
+        }
+        Purpose::Probe => {
+            let demotion = match position::demotion(&running.raft, &state).await? {
+                None if hello.position.is_none() => {
+                    let operation = Operation::begin(shared, deadline).await.map_err(failed)?;
+                    Some(operation.end_for_old_secondary(certificate).await?)
+                }
+                demotion => demotion.map(|position| position.point),
+            };
+            return Ok(Some(Welcome {
+                demotion,
+                ..Welcome::default()
+            }));
+        }
+        Purpose::Replicate => {
+            replicate(shared, running, (id, certificate), hello, connection).await?;
+            return Ok(None);
+        }
+    }
+    Ok(Some(Welcome::default()))
+}
+
+const USED: &str = "the activation token has already been used";
+
+fn stopped(error: ClusterError) -> Stop {
+    match error {
+        ClusterError::Refused(why) => Stop::Refused(why),
+        error @ (ClusterError::NotLeader
+        | ClusterError::Unavailable(_)
+        | ClusterError::Failed(_)) => Stop::Failed(error.to_string()),
+    }
+}
+
+/// Binds the certificate to the secret of the first cluster that presents it.
+async fn activate(
+    shared: &Shared,
+    running: &Running,
+    (id, certificate): (&str, &str),
+    hello: &Hello,
+    deadline: Instant,
+) -> Result<(), ClusterError> {
+    let secret = fingerprint(&hello.secret);
+    change(shared, running, deadline, |state, _| {
+        let known = state
+            .authority
+            .as_mut()
+            .and_then(|it| it.secondaries.get_mut(id));
+        let known = known.filter(|known| known.certificate == certificate);
+        let known = known.ok_or("the activation token was revoked")?;
+        if known.is_active() && known.secret != secret {
+            return Err(USED.into());
+        } else if clock::now_ms() >= known.expires_ms {
+            return Err("the activation token has expired".into());
+        }
+        known.secret.clone_from(&secret);
+        drop(
+            state
+                .former
+                .take_if(|former| former.upstream.primary_id == hello.cluster_id),
+        );
+        Ok(Vec::new())
+    })
+    .await?;
+    tracing::warn!(secondary = id, cluster_id = ?hello.cluster_id, "a DR secondary was activated and will receive all data");
+    Ok(())
+}
+
+async fn replicate(
+    shared: &Shared,
+    running: &Running,
+    (id, certificate): (&str, &str),
+    hello: &Hello,
+    connection: &mut Connection,
+) -> Result<(), Stop> {
+    let served = served(running)?;
+    let timeline = running.raft.state().timeline();
+    let fork = Position::load(&running.raft).await?;
+    let head = send::head(timeline, running.raft.state().applied());
+    let mut relation = position::relate(hello.position.as_ref(), &head, fork.as_ref());
+    if let Some(theirs) = &hello.position
+        && theirs.timeline == head.timeline
+        && (theirs.index > head.index || position::is_rewritten(&running.raft, theirs).await)
+    {
+        tracing::warn!(
+            secondary = id,
+            "a DR secondary has changes that this cluster has lost; its storage may have been reverted to an earlier copy"
+        );
+        relation = Relation::Diverged;
+    }
+    let after = match relation {
+        Relation::At(index) => Some(index).filter(|_| !hello.wants_full_copy),
+        Relation::Behind | Relation::Diverged => None,
+    };
+    let welcome = Down::Welcome(Welcome {
+        node: Some(own_addresses(shared)),
+        is_full_copy: after.is_none(),
+        has_diverged: relation == Relation::Diverged,
+        ..Welcome::default()
+    });
+    wire::send(connection, DownMessage::from(welcome), STEP).await?;
+    // It disconnects instead if it has to save its data first.
+    wire::receive::<Ack>(connection, STEP).await?;
+
+    let session = CancellationToken::new();
+    let _ends = session.clone().drop_guard();
+    running.links.secondary(certificate, |link| {
+        link.enter(timeline);
+        link.node = hello.node.clone().unwrap_or_default();
+        link.heard_ms = clock::now_ms();
+        link.confirmed = after.unwrap_or_default();
+        link.session
+            .replace(session.clone())
+            .inspect(CancellationToken::cancel);
+    });
+    tracing::info!(
+        secondary = id,
+        full_copy = after.is_none(),
+        "a DR secondary has connected"
+    );
+    let (queue, queued) = mpsc::channel(QUEUE);
+    let key = transit_key(connection)?;
+    let sender = Sender::new(shared, running, served, (certificate, timeline), key, queue)?;
+    if after.is_none() {
+        measure::full_copy();
+    }
+    let carried = carry(
+        running,
+        certificate,
+        connection,
+        Box::pin(sender.run(after)),
+        queued,
+    );
+    if let Some(why) = session.run_until_cancelled(carried).await {
+        tracing::info!(secondary = id, "a DR secondary has disconnected: {why}");
+    }
+    Ok(())
+}
+
+fn transit_key(connection: &Connection) -> Result<RootKey, String> {
+    match connection.get_ref() {
+        tokio_rustls::TlsStream::Server(stream) => wire::transit_key(stream.get_ref().1),
+        tokio_rustls::TlsStream::Client(stream) => wire::transit_key(stream.get_ref().1),
+    }
+}
+
+/// Writes what `produce` queues and reads the acknowledgments, until either fails. Returns why.
+async fn carry(
+    running: &Running,
+    certificate: &str,
+    connection: &mut Connection,
+    produce: impl Future<Output = ()>,
+    mut queued: mpsc::Receiver<Down>,
+) -> String {
+    let (mut sink, mut acks) = connection.split();
+    let write = async move {
+        loop {
+            let message = match timeout(HEARTBEAT, queued.recv()).await {
+                Ok(Some(message)) => message,
+                Ok(None) => break tokio::time::sleep(LINGER).await,
+                Err(_) => Down::Busy(true),
+            };
+            wire::send(&mut sink, DownMessage::from(message), SILENCE).await?;
+        }
+        Ok::<_, String>("the session is over".to_owned())
+    };
+    let read = async {
+        loop {
+            match wire::receive::<Ack>(&mut acks, SILENCE).await {
+                Ok(ack) => running.links.secondary(certificate, |link| {
+                    link.heard_ms = clock::now_ms();
+                    link.confirmed = link.confirmed.max(ack.index);
+                }),
+                Err(why) => return why,
+            }
+        }
+    };
+    let produce = async {
+        produce.await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        written = write => written.unwrap_or_else(|why| why),
+        why = read => why,
+        why = produce => why,
+    }
+}

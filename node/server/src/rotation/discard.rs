@@ -1,0 +1,71 @@
+//! Before a value that the leader cannot read is deleted: whether another member may still read it.
+
+use std::time::Instant;
+
+use futures_util::future::join_all;
+use sha2::{Digest as _, Sha256};
+use strongroom_raft::MemberStatus;
+
+use crate::{
+    keys::rows::failed,
+    net::member_call,
+    shared::{Running, Shared},
+};
+
+/// The name of the call between members.
+pub(crate) const CALL: &str = "stored-value";
+
+/// SHA-256 of a node's copy of a value, and whether the node certainly lacks its seal key.
+type ValueReport = (Vec<u8>, bool);
+
+/// This node's report on the value under the stored `key`.
+pub(crate) async fn local(
+    shared: &Shared,
+    running: &Running,
+    key: Vec<u8>,
+) -> Result<ValueReport, String> {
+    let stored = running
+        .raft
+        .get_at(running.raft.state().restores(), &key)
+        .await;
+    let (_, value) = stored.map_err(failed)?.ok_or("it has no such value")?;
+    Ok((
+        Sha256::digest(&value).to_vec(),
+        shared.hsm.lacks_key_for(&value),
+    ))
+}
+
+/// See [`strongroom_core::ports::Node::confirm_unreadable`].
+pub(crate) async fn confirm_unreadable(
+    shared: &Shared,
+    running: &Running,
+    key: &[u8],
+    deadline: Instant,
+) -> Result<(), String> {
+    let (digest, lacks_key) = &local(shared, running, key.to_vec()).await?;
+    let ask = |member: MemberStatus| async move {
+        let name = member.info.name;
+        let report = member_call::call::<_, ValueReport>(
+            &running.forwarder,
+            member.raft_id,
+            CALL,
+            &key,
+            deadline,
+        );
+        match report.await {
+            Err(error) => Err(format!(
+                "checking whether {name} can read the value failed: {error}"
+            )),
+            Ok((theirs, _)) if theirs != *digest => Err(format!(
+                "{name} has a different copy of the value; run `operator raft verify`"
+            )),
+            Ok((_, false)) if *lacks_key => Err(format!(
+                "{name} may still have the value's seal key; transfer leadership to it"
+            )),
+            Ok(_) => Ok(()),
+        }
+    };
+    let members = running.raft.status().members.into_iter();
+    let others = members.filter(|member| member.raft_id != running.raft_id);
+    join_all(others.map(ask)).await.into_iter().collect()
+}

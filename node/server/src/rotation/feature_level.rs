@@ -1,0 +1,121 @@
+//! Raises the cluster's feature level, on an operator's request.
+//!
+//! The level is a field of the seal configuration; each node [follows](crate::unsealed::feature_level) it from there.
+//!
+//! Invariants
+//! - It rises only if every member, learners included, has just reported that it supports the new level.
+//! - No node is admitted between that report and the commit ([`Running::admissions`]).
+
+use std::time::{Duration, Instant};
+
+use strongroom_core::{
+    ports::ClusterError,
+    upgrade::{FeatureLevels, MemberLevels, ReportedLevels},
+};
+use strongroom_raft::{MemberStatus, fail_point};
+use tokio::sync::RwLockWriteGuard;
+
+use crate::{keys::rows::Rows, shared::Running};
+
+/// How long the response waits for every member to record the new level, and how often they are asked.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
+const CONFIRMATION_POLL: Duration = Duration::from_millis(50);
+/// How long joins that are in progress are waited for.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The active level, and what every member reports now. Works on any node.
+pub(crate) async fn status(running: &Running) -> Result<FeatureLevels, ClusterError> {
+    let config = Rows::read(running).and_then(|rows| rows.config());
+    let active = config.map_err(ClusterError::Unavailable)?.level();
+    Ok(survey(running, active, running.raft.status().members).await)
+}
+
+async fn survey(running: &Running, active: u32, members: Vec<MemberStatus>) -> FeatureLevels {
+    let reports = running.raft.survey(&members).await;
+    let members = members.into_iter().zip(reports);
+    let members = members.map(|(member, report)| MemberLevels {
+        node_id: member.info.name,
+        version: member.info.version,
+        levels: report.map(|report| ReportedLevels {
+            min: *report.levels.start(),
+            max: *report.levels.end(),
+            recorded: report.recorded_level,
+        }),
+    });
+    FeatureLevels {
+        active,
+        members: members.collect(),
+    }
+}
+
+/// Proof that every member supports a level. No node is admitted by this leader while it exists.
+pub(crate) struct Agreement<'r> {
+    running: &'r Running,
+    term: u64,
+    _admissions: RwLockWriteGuard<'r, ()>,
+}
+
+impl<'r> Agreement<'r> {
+    /// Asks every member whether it supports `level`. Only on the leader.
+    pub(crate) async fn reach(running: &'r Running, level: u32) -> Result<Self, ClusterError> {
+        let admissions = tokio::time::timeout(ADMISSION_TIMEOUT, running.admissions.write()).await;
+        let admissions = admissions.map_err(|_| {
+            ClusterError::Unavailable("a join or a restore is in progress; try again".to_owned())
+        })?;
+        let status = running.raft.status();
+        let agreement = Self {
+            running,
+            term: status.term,
+            _admissions: admissions,
+        };
+        agreement.check()?;
+        let levels = survey(running, level, status.members).await;
+        levels.check_support(level).map_err(ClusterError::Refused)?;
+        agreement.check()?;
+        Ok(agreement)
+    }
+
+    /// Fails if another node has led since: it may have admitted any version.
+    pub(crate) fn check(&self) -> Result<(), ClusterError> {
+        let role = self.running.raft.role();
+        let still_leads = role.is_ready_leader && role.term == self.term;
+        still_leads.then_some(()).ok_or(ClusterError::NotLeader)
+    }
+}
+
+/// Raises the level to `level`; succeeds without a change if it is there already.
+pub(crate) async fn raise(
+    running: &Running,
+    level: u32,
+    deadline: Instant,
+) -> Result<FeatureLevels, ClusterError> {
+    let rows = Rows::read(running).map_err(ClusterError::Unavailable)?;
+    let config = rows.config().map_err(ClusterError::Unavailable)?;
+    let active = config.level();
+    if level < active {
+        return Err(ClusterError::Refused(format!(
+            "the cluster is at feature level {active}, which cannot be lowered to {level}"
+        )));
+    }
+    if level == active {
+        return status(running).await;
+    }
+    let agreement = Agreement::reach(running, level).await?;
+    if let Err(why) = rows.put_config(running, &config.at_level(level)).await {
+        // The new leader finds the level raised, or raises it.
+        agreement.check()?;
+        return Err(ClusterError::Unavailable(why));
+    }
+    drop(agreement);
+    fail_point("feature-level-raised");
+    tracing::info!(from = active, to = level, "the feature level was raised");
+    let timeout = CONFIRMATION_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
+    let until = Instant::now() + timeout;
+    loop {
+        let levels = survey(running, level, running.raft.status().members).await;
+        if levels.unconfirmed().is_empty() || Instant::now() >= until {
+            return Ok(levels);
+        }
+        tokio::time::sleep(CONFIRMATION_POLL).await;
+    }
+}

@@ -1,0 +1,46 @@
+//! The static and transit keys that a cluster has used. The seal configuration names only the first and the current one.
+
+use std::time::Instant;
+
+use strongroom_core::{
+    request_id::RequestId,
+    storage::{Batch, Layer, Storage, StorageError},
+};
+use strongroom_seal::{config::SealConfig, physical::KeyName};
+
+use crate::keys::rows::STEP;
+
+const PATH: &str = "sys/seal-key-history";
+/// Older keys are forgotten.
+const MAX_KEYS: usize = 64;
+
+/// The oldest first.
+pub(super) async fn load(storage: &Storage) -> Result<Vec<KeyName>, StorageError> {
+    let Some(stored) = storage.get(PATH, Layer::Barrier).await? else {
+        return Ok(Vec::new());
+    };
+    serde_json::from_slice(&stored.value).map_err(|_| StorageError::Malformed(PATH))
+}
+
+/// Adds the active keys that `config` would forget at the next change. Only the leader can.
+pub(super) async fn record(storage: &Storage, config: &SealConfig) -> Result<(), StorageError> {
+    let mut new = config.active_keys();
+    new.retain(|key| !key.is_in_hsm() && config.parts().all(|part| part.label != key.label));
+    if new.is_empty() {
+        return Ok(());
+    }
+    let mut keys = load(storage).await?;
+    new.retain(|key| !keys.contains(key));
+    if new.is_empty() {
+        return Ok(());
+    }
+    keys.append(&mut new);
+    keys.drain(..keys.len().saturating_sub(MAX_KEYS));
+    let json = serde_json::to_vec(&keys).map_err(|_| StorageError::Malformed(PATH))?;
+    let mut batch = Batch::default();
+    batch.put(PATH, json, Layer::Barrier);
+    storage
+        .commit(batch, &RequestId::random(), Instant::now() + STEP)
+        .await?;
+    Ok(())
+}

@@ -1,0 +1,438 @@
+//! The phases of a node, and the state that its tasks share.
+
+use std::{
+    panic::AssertUnwindSafe,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use futures_util::FutureExt as _;
+use strongroom_config::{Config, Seal, Seals};
+use strongroom_core::{
+    Limits,
+    core::Core,
+    ports::{
+        InitError, InitRequest, InitResult, JoinError, JoinRequest, SnapshotError, UnsealTrial,
+    },
+    restore::{RestoreOptions, SnapshotReport},
+    usage::{Census, Usage},
+};
+use strongroom_raft::{Raft, State};
+use strongroom_seal::{
+    config::SealConfig,
+    hsm::{Health, Hsm},
+};
+use tokio::sync::{Mutex, Notify, RwLock, Semaphore, mpsc, oneshot, watch};
+use tokio_util::sync::CancellationToken;
+use zeroize::Zeroizing;
+
+use crate::{
+    cluster::{candidate::Candidate, gate::JoinGate, staging::Restorer},
+    keys::{Keys, attempt::Unsealing, bundle::SealBundle},
+    net::{cluster_tls::NodeIdentity, forward::SharedForwarder},
+    replication::links::Links,
+    rotation::key_report::BriefSurveys,
+    unsealed::{
+        backup::Flush, log_hold::LogHold, readiness::Readiness, retained::Retained,
+        seal_failover::Failover,
+    },
+};
+
+/// A core, the keys that it works by, and the data it belongs to.
+pub(crate) struct Served {
+    /// See [`State::restores`].
+    pub(crate) restores: u64,
+    pub(crate) core: Arc<Core>,
+    pub(crate) keys: Arc<Keys>,
+}
+
+impl Served {
+    /// Whether `state` holds the data it was made for.
+    pub(crate) fn is_on(&self, state: &State) -> bool {
+        state.restores() == self.restores
+    }
+}
+
+/// For `seal-status`, and for who would have it join again.
+pub(crate) const REMOVED: &str =
+    "this node was removed from the cluster; to rejoin, start it with an empty data directory";
+
+/// For `seal-status`, as long as it is so.
+const NO_HSM: &str =
+    "no HSM protects the keys: the seal key is in the server's configuration (seal \"static\")";
+
+/// For `seal-status`, when the configuration names another seal than the cluster has.
+const MIGRATION: &str = "the cluster's seal differs from the one in this node's configuration; to migrate, provide the recovery or unseal \
+    keys with `operator unseal -migrate`";
+const MIGRATES: &str = "the seal migration starts when every node has the new seal and the leader is authorized to migrate";
+
+/// For `seal-status`, as long as it is so.
+const BREAK_GLASS: &str = "break_glass is set: if the cluster has a break-glass key, unseal this node with its shares (`operator unseal \
+    -migrate`); remove the setting and restart when sys/sealwrap/rewrap reports fully_wrapped";
+
+/// For `seal-status`, before anything has happened.
+pub(crate) const STARTING: &str = "starting";
+
+/// Where the node is in its life.
+pub(crate) enum Phase {
+    /// The data directory has not been read, and its files alone do not tell whether this node is in a cluster: it may be new, or its
+    /// init or join was cut off.
+    Starting,
+    /// No cluster yet; holds why a join does not get on, for `seal-status`.
+    Uninitialized { why: Option<String> },
+    /// A cluster takes this node, or can be made of a snapshot here, as soon as operators have given its unseal keys. Nothing of it is on
+    /// disk yet.
+    Joining { config: SealConfig, why: String },
+    /// Keys are wrapped; holds why they stay so.
+    Sealed {
+        config: SealConfig,
+        why: String,
+        /// An attempt to unseal has failed: nobody knows how long it takes from here on.
+        failed: bool,
+    },
+    /// Raft runs and the keyring is open.
+    Unsealed(Arc<Running>),
+    /// The cluster has removed this node.
+    Removed { config: SealConfig },
+}
+
+/// Everything that exists only while unsealed.
+pub(crate) struct Running {
+    pub(crate) raft: Raft,
+    pub(crate) raft_id: u64,
+    pub(crate) cluster_id: [u8; 16],
+    pub(crate) cluster_name: String,
+    /// The keys in use, wrapped.
+    pub(crate) bundle: ArcSwap<SealBundle>,
+    /// By what this node and the others know one another.
+    pub(crate) identity: Arc<NodeIdentity>,
+    /// Held by who has the HSM look at keys, or replaces them.
+    pub(crate) keys_turn: Mutex<()>,
+    /// Somebody waits for a new seal key, and what that waits for.
+    pub(crate) seal_key_wanted: Notify,
+    pub(crate) seal_key_trouble: ArcSwapOption<String>,
+    /// Asks the members which seal keys they are configured for.
+    pub(crate) key_surveys: BriefSurveys,
+    /// The scheduled snapshots on this node's disks.
+    pub(crate) retained: Retained,
+    pub(crate) backup_flush: Flush,
+    /// The last measurement of the continuous backup; on the leader only.
+    pub(crate) backup_health: ArcSwapOption<strongroom_core::backup::Health>,
+    pub(crate) log_hold: LogHold,
+    /// What the leader knows of its replication peers.
+    pub(crate) links: Links,
+    /// There are newer keys than those in use, and they do not open: reads are better answered by others.
+    pub(crate) keys_are_old: AtomicBool,
+    pub(crate) seal_failover: Failover,
+    pub(crate) forwarder: SharedForwarder,
+    pub(crate) gate: JoinGate,
+    /// Held for reading while a node is admitted, and for writing while the feature level is raised or a restore is committed.
+    pub(crate) admissions: RwLock<()>,
+    pub(crate) readiness: Readiness,
+    /// Set while this node's state holds data that its keys open.
+    pub(crate) core: ArcSwapOption<Served>,
+    /// The data have just been replaced by a restore: there will be another core in a moment.
+    pub(crate) between: AtomicBool,
+    /// Why the keys of restored data do not open.
+    pub(crate) trouble: ArcSwapOption<String>,
+    /// What came of the last trial to open the keys again.
+    pub(crate) unseal_trial: ArcSwapOption<UnsealTrial>,
+    /// The last count of leases and tokens; on the leader only.
+    pub(crate) usage: ArcSwapOption<Usage>,
+    /// The last collection of usage gauges; on the leader only.
+    pub(crate) census: ArcSwapOption<Census>,
+    /// The task that this node cannot do without and that has panicked.
+    pub(crate) died: watch::Sender<Option<&'static str>>,
+    /// Cancelled to seal this node until its next start.
+    pub(crate) seal: CancellationToken,
+    /// One permit for each snapshot that may be taken at the same time.
+    pub(crate) saves: Arc<Semaphore>,
+}
+
+impl Running {
+    /// Runs `task` until `stop`; its panic ends the node ([`Running::task_died`]).
+    pub(crate) fn spawn_critical(
+        self: &Arc<Self>,
+        name: &'static str,
+        stop: &CancellationToken,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (running, stop) = (Arc::clone(self), stop.clone());
+        tokio::spawn(async move {
+            let guarded = AssertUnwindSafe(task).catch_unwind();
+            // The panic's own text went to standard error.
+            if let Some(Err(_panic)) = stop.run_until_cancelled(guarded).await {
+                running.died.send_replace(Some(name));
+            }
+        });
+    }
+
+    /// Resolves when a task that this node cannot do without has panicked, with its name.
+    pub(crate) async fn task_died(&self) -> &'static str {
+        let mut died = self.died.subscribe();
+        loop {
+            if let Some(name) = *died.borrow_and_update() {
+                return name;
+            }
+            if died.changed().await.is_err() {
+                // The sender is in `self`.
+                std::future::pending().await
+            }
+        }
+    }
+
+    /// What the API works on; `None` while there is nothing that fits the data.
+    pub(crate) fn core(&self) -> Option<Arc<Core>> {
+        let served = self.served()?;
+        Some(Arc::clone(&served.core))
+    }
+
+    /// The same with the keys that it works by.
+    pub(crate) fn served(&self) -> Option<Arc<Served>> {
+        let served = self.core.load_full()?;
+        served.is_on(&self.raft.state()).then_some(served)
+    }
+
+    /// Whether [`Running::core`] will be there again in a moment.
+    fn is_between(&self) -> bool {
+        self.between.load(Ordering::Acquire)
+            // A restore has replaced the state, and the core has not been rebuilt yet.
+            || self.core.load().is_some()
+    }
+}
+
+/// A client's request that the lifecycle carries out.
+pub(crate) enum Order {
+    /// Makes a new cluster of a snapshot.
+    Restore {
+        candidate: Box<Candidate>,
+        id: [u8; 16],
+        options: RestoreOptions,
+        reply: oneshot::Sender<Result<SnapshotReport, SnapshotError>>,
+    },
+    Init {
+        request: InitRequest,
+        /// What the root token must be, if that matters.
+        root_token: Option<Zeroizing<String>>,
+        reply: oneshot::Sender<Result<InitResult, InitError>>,
+    },
+    Join {
+        request: JoinRequest,
+        reply: oneshot::Sender<Result<bool, JoinError>>,
+    },
+}
+
+/// Shared by listeners and lifecycle.
+pub(crate) struct Shared {
+    pub(crate) config: Arc<Config>,
+    /// Those of `config`, or what a reload has put in their place.
+    pub(crate) seals: watch::Sender<Seals>,
+    pub(crate) hsm: Hsm,
+    pub(crate) phase: ArcSwap<Phase>,
+    pub(crate) orders: mpsc::Sender<Order>,
+    /// The unseal keys that operators have given so far.
+    pub(crate) unsealing: Unsealing,
+    /// One restore at a time, whatever the node is.
+    pub(crate) restorer: Arc<Restorer>,
+    /// Names the attempt to make a cluster that this node is at, or has succeeded with.
+    pub(crate) founding: ArcSwapOption<String>,
+    /// Whether this process has joined a cluster, as opposed to having started as a member.
+    pub(crate) has_joined: AtomicBool,
+    /// Told to stop: still serving, but clients should send nothing new.
+    pub(crate) leaving: AtomicBool,
+    /// Told to stop, or unable to go on.
+    pub(crate) stop: CancellationToken,
+    /// See [`HELD_AT_START`].
+    pub(crate) started: Instant,
+    /// Notified when there may be a core that was not there before.
+    pub(crate) changed: Notify,
+    /// What all listeners together may have in flight.
+    pub(crate) limits: Limits,
+}
+
+impl Shared {
+    pub(crate) fn set_phase(&self, phase: Phase) {
+        self.phase.store(Arc::new(phase));
+        self.changed.notify_waiters();
+    }
+
+    pub(crate) fn running(&self) -> Option<Arc<Running>> {
+        match &**self.phase.load() {
+            Phase::Unsealed(running) => Some(Arc::clone(running)),
+            Phase::Starting
+            | Phase::Uninitialized { .. }
+            | Phase::Joining { .. }
+            | Phase::Sealed { .. }
+            | Phase::Removed { .. } => None,
+        }
+    }
+
+    /// Has the lifecycle make a cluster.
+    pub(crate) async fn init(
+        &self,
+        request: InitRequest,
+        root_token: Option<Zeroizing<String>>,
+    ) -> Result<InitResult, InitError> {
+        if !self.may_be_empty() {
+            return Err(InitError::AlreadyInitialized);
+        }
+        let (reply, answer) = oneshot::channel();
+        let order = Order::Init {
+            request,
+            root_token,
+            reply,
+        };
+        self.orders
+            .try_send(order)
+            .map_err(|_| InitError::InProgress)?;
+        answer
+            .await
+            .unwrap_or_else(|_| Err(InitError::Failed("the node is shutting down".to_owned())))
+    }
+
+    /// Whether it is the lifecycle that says what becomes of an order to make, join or restore a cluster.
+    pub(crate) fn may_be_empty(&self) -> bool {
+        let phase = self.phase.load();
+        matches!(&**phase, Phase::Starting | Phase::Uninitialized { .. })
+    }
+
+    /// Whether there will be a core in a moment, without anybody's doing.
+    pub(crate) fn core_is_coming(&self) -> bool {
+        if self.stop.is_cancelled() {
+            return false;
+        }
+        let age = self.started.elapsed();
+        match &**self.phase.load() {
+            Phase::Starting => age < HELD_AT_START,
+            Phase::Sealed { config, failed, .. } => match self.hsm.health_for(Some(config)) {
+                Health::Connecting | Health::Ok if !failed => age < HELD_AT_START,
+                Health::Connecting | Health::Ok | Health::Down { .. } => age < HELD_IN_TROUBLE,
+                Health::Locked
+                | Health::PinRefused { .. }
+                | Health::Misconfigured { .. }
+                | Health::Stuck => false,
+            },
+            Phase::Unsealed(running) => {
+                running.is_between() || (age < HELD_AT_START && running.trouble.load().is_none())
+            }
+            Phase::Uninitialized { .. } | Phase::Joining { .. } | Phase::Removed { .. } => false,
+        }
+    }
+
+    /// Whether the cluster is to change to another seal, the one of this node's configuration; and whether operators have agreed here.
+    pub(crate) fn is_migrating(&self) -> Option<bool> {
+        let moves = |config: &SealConfig| self.hsm.moves(config);
+        let is_pending = match &**self.phase.load() {
+            Phase::Starting | Phase::Uninitialized { .. } | Phase::Removed { .. } => false,
+            Phase::Joining { config, .. } | Phase::Sealed { config, .. } => moves(config),
+            Phase::Unsealed(running) => moves(&running.bundle.load().config),
+        };
+        is_pending.then(|| self.hsm.may_move())
+    }
+
+    /// Of the first seal, as clients know it.
+    pub(crate) fn seal_kind(&self) -> &'static str {
+        self.seals.borrow().first.seal.kind()
+    }
+
+    /// How the seal is that this node needs.
+    pub(crate) fn seal_health(&self, phase: &Phase) -> Health {
+        match phase {
+            Phase::Starting | Phase::Uninitialized { .. } => self.hsm.health(),
+            Phase::Joining { config, .. }
+            | Phase::Sealed { config, .. }
+            | Phase::Removed { config } => self.hsm.health_for(Some(config)),
+            Phase::Unsealed(running) => self.hsm.health_for(Some(&running.bundle.load().config)),
+        }
+    }
+
+    /// Why the seal key of this unsealed node has failed its proof; `None`: it has not.
+    pub(crate) fn failed_proof(&self) -> Option<String> {
+        self.hsm.failed_proof(&self.running()?.bundle.load().config)
+    }
+
+    /// Sentences for `seal-status`: what keeps the node from serving, and how the HSM is.
+    pub(crate) fn warnings(&self, phase: &Phase) -> Vec<String> {
+        let mut warnings = Vec::new();
+        match phase {
+            Phase::Starting => warnings.push(STARTING.to_owned()),
+            Phase::Uninitialized { why: Some(why) }
+            | Phase::Joining { why, .. }
+            | Phase::Sealed { why, .. } => {
+                warnings.push(why.clone());
+            }
+            Phase::Removed { .. } => warnings.push(REMOVED.to_owned()),
+            Phase::Uninitialized { why: None } | Phase::Unsealed(_) => {}
+        }
+        if let Phase::Unsealed(running) = phase
+            && let Some(why) = running.trouble.load_full()
+        {
+            warnings.push(why.to_string());
+        }
+        if let Phase::Unsealed(running) = phase
+            && let Some(core) = running.core()
+        {
+            warnings.extend(core.storage().barrier().status().warning);
+        }
+        if let Phase::Unsealed(running) = phase {
+            let bundle = running.bundle.load();
+            let away = self.hsm.seals_away(&bundle.config).into_iter();
+            warnings.extend(away.map(|name| format!("the seal `{name}` is unavailable: new data is not wrapped with it, and keys cannot be \
+                rotated")));
+        }
+        if self
+            .seals
+            .borrow()
+            .named()
+            .any(|named| !named.disabled && matches!(named.seal, Seal::Static(_)))
+        {
+            warnings.push(NO_HSM.to_owned());
+        }
+        if let Some((given, needed)) = self.restorer.unseal_keys.progress() {
+            warnings.push(format!(
+                "a restore is waiting for the snapshot's unseal keys (`operator unseal`): {given} of {needed} provided"
+            ));
+        }
+        if self.config.disable_sealwrap {
+            warnings.push(
+                "disable_sealwrap is set: while this node is the leader, mounts write without seal wrap"
+                    .to_owned(),
+            );
+        }
+        match self.is_migrating() {
+            _ if self.config.break_glass => warnings.push(BREAK_GLASS.to_owned()),
+            None => {}
+            Some(false) => warnings.push(MIGRATION.to_owned()),
+            Some(true) => warnings.push(MIGRATES.to_owned()),
+        }
+        if let Some(why) = self.failed_proof() {
+            warnings.push(format!(
+                "the seal key failed its proof, so seal-wrapped writes are refused: {why}"
+            ));
+        }
+        let health = self.seal_health(phase);
+        if !matches!(health, Health::Ok | Health::Connecting | Health::Locked) {
+            warnings.push(format!("HSM: {health}"));
+        }
+        warnings
+    }
+}
+
+/// A node that has just started, and is about to serve, has requests wait so long after its start at most: a load balancer that
+/// has not noticed its absence sends it some. Whoever allows less time has given up by then.
+const HELD_AT_START: Duration = Duration::from_secs(15);
+/// The same while something has gone wrong that may pass in a moment: an HSM that still counts the sessions of the process
+/// before, for one.
+const HELD_IN_TROUBLE: Duration = Duration::from_secs(3);
+
+/// The same for a cluster that there is only a snapshot of.
+pub(crate) const SNAPSHOT_WAITS: &str = "the snapshot is from a cluster with a Shamir seal: provide a threshold of that cluster's unseal \
+    keys to this node (`operator unseal`), and restore the snapshot again; nothing was restored";
+
+/// For who comes too late to make a cluster here.
+pub(crate) const HAS_CLUSTER: &str =
+    "the node has joined a cluster or has been initialized in the meantime";

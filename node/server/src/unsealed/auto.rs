@@ -1,0 +1,214 @@
+//! Snapshots on a schedule: the leader writes them to a directory of its machine, or to a bucket.
+//!
+//! In: schedules and outcomes kept behind the barrier, the clock. Out: a [`Job`] for each schedule that is due.
+//!
+//! Invariants
+//! - A failed snapshot is retried sooner than the schedule says. If only its retention failed, only that is retried.
+//! - Each attempt is a task of its own. They take turns only while they hold a checkpoint.
+
+use std::{
+    collections::HashMap,
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use strongroom_base::{clock, errors::chain};
+use strongroom_core::{
+    snapshot_auto::{self, Outcome, Schedule},
+    storage::StorageError,
+};
+use tokio::{
+    sync::Mutex,
+    task::{AbortHandle, JoinSet},
+};
+
+use super::{
+    auto_files::ContentCache,
+    auto_folder, auto_history,
+    auto_job::{Job, Work},
+    auto_retention::unused_name,
+};
+use crate::shared::{Running, Shared};
+
+const POLL: Duration = Duration::from_secs(1);
+/// For recording an outcome.
+pub(super) const STEP: Duration = Duration::from_secs(30);
+
+/// The last job that this node started for a schedule.
+struct LastJob {
+    schedule: Schedule,
+    task: AbortHandle,
+    started: Instant,
+    cache: ContentCache,
+}
+
+/// Takes snapshots whenever one is due and this node leads. Runs as long as the node.
+pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+    metrics::describe_gauge!(
+        "strongroom.snapshot_schedules_failing",
+        "Snapshot schedules whose last attempt failed"
+    );
+    let failing = metrics::gauge!("strongroom.snapshot_schedules_failing");
+    let turn = Arc::new(Mutex::new(()));
+    let mut tasks = JoinSet::new();
+    let mut jobs: HashMap<String, LastJob> = HashMap::new();
+    loop {
+        tokio::time::sleep(POLL).await;
+        while let Some(ended) = tasks.try_join_next() {
+            if let Err(Ok(panic)) = ended.map_err(tokio::task::JoinError::try_into_panic) {
+                std::panic::resume_unwind(panic);
+            }
+        }
+
+        // Before the outcomes are read, so that those of finished jobs are among them.
+        let unfinished = jobs.iter().filter(|(_, job)| !job.task.is_finished());
+        let unfinished: Vec<_> = unfinished.map(|(name, _)| name.clone()).collect();
+        let timeline = timeline(&running);
+        let (schedules, unreadable) = match schedules_to_run(&running).await {
+            Ok(found) => found,
+            Err(error) => {
+                tracing::warn!(error = %chain(&error), "the snapshot schedules could not be read");
+                continue;
+            }
+        };
+        let failed = schedules
+            .iter()
+            .filter(|(_, _, outcome)| outcome.consecutive_errors > 0);
+        let failed = u32::try_from(failed.count() + unreadable).unwrap_or(u32::MAX);
+        failing.set(f64::from(failed));
+
+        jobs.retain(|name, job| {
+            let is_current = schedules
+                .iter()
+                .any(|(other, schedule, _)| other == name && *schedule == job.schedule);
+            // An upload ends with its schedule, and with this node's leadership.
+            if !is_current && !job.schedule.location.is_empty() {
+                job.task.abort();
+            }
+            is_current || unfinished.contains(name)
+        });
+
+        for (name, schedule, outcome) in schedules {
+            let last = jobs.get(&name);
+            let since_last = last.map(|job| job.started.elapsed());
+            let Some(work) = due(&schedule, &outcome, &timeline, clock::now_ms(), since_last)
+            else {
+                continue;
+            };
+            if unfinished.contains(&name) {
+                continue;
+            }
+            let cache = last.map(|job| job.cache.clone()).unwrap_or_default();
+            let job = Job {
+                shared: Arc::clone(&shared),
+                running: Arc::clone(&running),
+                turn: Arc::clone(&turn),
+                cache: cache.clone(),
+                name: name.clone(),
+                schedule: schedule.clone(),
+                timeline: timeline.clone(),
+                outcome,
+            };
+            let started = LastJob {
+                schedule,
+                task: tasks.spawn(Box::pin(job.run(work))),
+                started: Instant::now(),
+                cache,
+            };
+            jobs.insert(name, started);
+        }
+    }
+}
+
+/// Changes with every restore and quorum recovery.
+pub(crate) fn timeline(running: &Running) -> String {
+    let state = running.raft.state();
+    auto_history::timeline(&running.cluster_id, state.restores(), state.recoveries())
+}
+
+/// The schedules if this node leads, and the number of those that cannot be read.
+async fn schedules_to_run(
+    running: &Running,
+) -> Result<(Vec<(String, Schedule, Outcome)>, usize), StorageError> {
+    let leads = running.raft.watch().borrow().is_ready_leader;
+    match running.core() {
+        Some(core) if leads => snapshot_auto::schedules_and_unreadable(&core).await,
+        Some(_) | None => Ok((Vec::new(), 0)),
+    }
+}
+
+fn due(
+    schedule: &Schedule,
+    outcome: &Outcome,
+    timeline: &str,
+    now_ms: u64,
+    since_last_job: Option<Duration>,
+) -> Option<Work> {
+    if outcome.due_ms(schedule, now_ms) <= now_ms {
+        return Some(Work::Snapshot);
+    }
+    let has_paused = since_last_job.is_none_or(|elapsed| elapsed >= outcome.retry_delay());
+    let may_retry = has_paused && auto_history::is_current(outcome, timeline);
+    (outcome.has_only_retention_failed() && may_retry).then_some(Work::Retention)
+}
+
+/// Saves a snapshot in the directory of a schedule that is not stored. Returns the file's name.
+pub(crate) async fn save_once(
+    shared: &Shared,
+    running: &Running,
+    schedule: &Schedule,
+) -> io::Result<String> {
+    let dir = std::path::Path::new(&schedule.path_prefix);
+    let is_used = |name: &str| dir.join(name).exists();
+    let name = unused_name(&schedule.file_prefix, clock::now_ms(), is_used);
+    auto_folder::save(shared, running, schedule, &name, None, 0).await?;
+    Ok(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_is_due_after_its_interval_and_a_failed_deletion_sooner() {
+        use Work::{Retention, Snapshot};
+        const DAY: u64 = 86_400;
+        const START: u64 = 100 * DAY;
+        const NOT_SAVED: &str = "the upload timed out";
+        const NOT_DELETED: &str = "s3://b/new was saved, but old could not be deleted";
+        let schedule = Schedule {
+            interval: DAY,
+            retain: 3,
+            path_prefix: String::new(),
+            file_prefix: String::new(),
+            local_max_space: 0,
+            location: String::new(),
+            revision: None,
+        };
+        for (error, timeline, now, want) in [
+            ("", "c/0", START + DAY - 1, None),
+            ("", "c/0", START + DAY, Some(Snapshot)),
+            ("", "c/0", START - 60, None),
+            ("", "c/0", START - 61, Some(Snapshot)),
+            (NOT_SAVED, "c/0", START + 29, None),
+            (NOT_SAVED, "c/0", START + 30, Some(Snapshot)),
+            (NOT_DELETED, "c/0", START + 29, None),
+            (NOT_DELETED, "c/0", START + 30, Some(Retention)),
+            (NOT_DELETED, "c/1", START + 30, None),
+            (NOT_DELETED, "c/0", START + DAY, Some(Snapshot)),
+        ] {
+            let outcome = Outcome {
+                last_start_ms: START * 1000,
+                last_error: error.to_owned(),
+                last_url: "s3://b/new".to_owned(),
+                consecutive_errors: u32::from(!error.is_empty()),
+                timeline: "c/0".to_owned(),
+                ..Outcome::default()
+            };
+            let elapsed = Duration::from_secs(now.saturating_sub(START));
+            let found = due(&schedule, &outcome, timeline, now * 1000, Some(elapsed));
+            assert_eq!(found, want, "{error:?} {timeline} {now}");
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! One snapshot to a directory of this node.
+//!
+//! Invariant: a file gets its name only when it is complete and synced.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io,
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use strongroom_core::snapshot_auto::Schedule;
+use tokio::runtime::Handle;
+
+use super::{
+    auto_retention::{ENDING, taken_at},
+    retained,
+    save::{ScheduleStamp, Snapshot},
+};
+use crate::{
+    process::files,
+    shared::{Running, Shared},
+};
+
+const ASIDE: &str = ".snap.part";
+
+/// Saves a snapshot as `name` in the schedule's directory, where its files take `used` bytes.
+pub(super) async fn save(
+    shared: &Shared,
+    running: &Running,
+    schedule: &Schedule,
+    name: &str,
+    stamp: Option<ScheduleStamp>,
+    used: u64,
+) -> io::Result<()> {
+    let _writing = running
+        .retained
+        .begin_writing(running.raft.state().applied());
+    let snapshot = Snapshot::take(shared, running).await;
+    let snapshot = snapshot.map_err(io::Error::other)?.stamped(stamp);
+    check_space(schedule.local_max_space, used, snapshot.meta().size)?;
+
+    let (schedule, name, runtime) = (schedule.clone(), name.to_owned(), Handle::current());
+    let storage = &shared.config.storage;
+    let (data, reserve) = (storage.path.clone(), storage.disk_reserve);
+    let written = tokio::task::spawn_blocking(move || {
+        let dir = Path::new(&schedule.path_prefix);
+        if fs::metadata(dir)?.dev() == fs::metadata(&data)?.dev() {
+            let room = strongroom_raft::room_above_reserve(&data, reserve)?;
+            check_room(room, snapshot.meta().size)?;
+        }
+        retained::remember(&data, &schedule)?;
+        clear_aside(dir, &schedule.file_prefix)?;
+        let aside = dir.join(format!("{name}.part"));
+        let written =
+            write(&snapshot, &aside, &runtime).and_then(|()| fs::rename(&aside, dir.join(name)));
+        if written.is_err() {
+            // If it stays, the next attempt removes it.
+            let _ = fs::remove_file(&aside);
+        }
+        written.and_then(|()| files::sync_dir(dir))
+    });
+    written.await?
+}
+
+fn write(snapshot: &Snapshot, path: &Path, runtime: &Handle) -> io::Result<()> {
+    let file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    let out = io::BufWriter::with_capacity(256 << 10, file);
+    let file: File = snapshot
+        .write(out, runtime)?
+        .into_inner()
+        .map_err(io::IntoInnerError::into_error)?;
+    file.sync_all()
+}
+
+/// The files in `dir` that are named like the snapshots with this prefix.
+pub(super) fn listed(dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
+    named(dir, prefix, ENDING)
+}
+
+/// Removes what interrupted attempts have left.
+fn clear_aside(dir: &Path, prefix: &str) -> io::Result<()> {
+    for path in named(dir, prefix, ASIDE)? {
+        if let Err(error) = fs::remove_file(&path) {
+            tracing::warn!(%error, path = %path.display(), "an incomplete snapshot could not be deleted");
+        }
+    }
+    Ok(())
+}
+
+fn named(dir: &Path, prefix: &str, ending: &str) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if name
+            .to_str()
+            .is_some_and(|name| taken_at(name, prefix, ending).is_some())
+        {
+            found.push(entry.path());
+        }
+    }
+    Ok(found)
+}
+
+fn check_space(limit: u64, used: u64, size: u64) -> io::Result<()> {
+    if limit > 0 && used.saturating_add(size) > limit {
+        return Err(io::Error::other(format!(
+            "the snapshot needs about {size} bytes and {used} are already used, including any snapshots that are kept from before a restore (see delete_earlier_timelines); local_max_space allows {limit}"
+        )));
+    }
+    Ok(())
+}
+
+/// On the disk of the data directory: a snapshot must not take the room that the node itself needs.
+pub(super) fn check_room(room: u64, size: u64) -> io::Result<()> {
+    if size > room {
+        return Err(io::Error::other(format!(
+            "the snapshot needs about {size} bytes, but the data directory's disk has only {room} free above its reserve (`disk_reserve`)"
+        )));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn space_is_counted() {
+        for (limit, size, fits) in [(0, 1000, true), (100, 40, true), (100, 41, false)] {
+            assert_eq!(check_space(limit, 60, size).is_ok(), fits, "{limit} {size}");
+        }
+    }
+
+    #[test]
+    fn a_snapshot_leaves_the_reserve_alone() {
+        assert!(check_room(10, 10).is_ok());
+        let refused = check_room(9, 10).unwrap_err();
+        assert!(refused.to_string().contains("disk_reserve"), "{refused}");
+    }
+}

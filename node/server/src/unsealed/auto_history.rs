@@ -1,0 +1,91 @@
+//! Notices that a schedule came back with a restore or a quorum recovery, from its recorded outcome. Does no I/O.
+
+use strongroom_core::snapshot_auto::{Outcome, is_first_timeline};
+
+/// Where the schedule's last attempt took place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum History {
+    /// On the current timeline.
+    Continuous,
+    /// On an earlier timeline of this cluster.
+    Restored,
+    OtherCluster,
+    /// The outcome does not say. Version 0.2.0 records nothing for a directory, and feature level 1 has no field for it.
+    Unrecorded,
+}
+
+/// The value of [`Outcome::timeline`]. Version 0.2.0 compares it too, and does not know the last part.
+pub(super) fn timeline(cluster_id: &[u8; 16], restores: u64, recoveries: u64) -> String {
+    let cluster = hex::encode(cluster_id);
+    match recoveries {
+        0 => format!("{cluster}/{restores}"),
+        _ => format!("{cluster}/{restores}/{recoveries}"),
+    }
+}
+
+pub(super) fn history(outcome: &Outcome, timeline: &str) -> History {
+    if outcome.timeline.is_empty() {
+        History::Unrecorded
+    } else if outcome.timeline == timeline {
+        History::Continuous
+    } else if outcome.is_of_other_cluster(timeline) {
+        History::OtherCluster
+    } else {
+        History::Restored
+    }
+}
+
+/// Whether no restore can have followed the attempt that `outcome` describes.
+pub(super) fn is_current(outcome: &Outcome, timeline: &str) -> bool {
+    outcome.timeline == timeline || (outcome.timeline.is_empty() && is_first_timeline(timeline))
+}
+
+/// For [`History::Unrecorded`]: whether the data may have been set back behind the schedule's files. `last_saved` and `listed`
+/// are the times in the names of the last recorded snapshot and of the files, in nanoseconds.
+pub(super) fn was_set_back(
+    timeline: &str,
+    last_saved: Option<u64>,
+    mut listed: impl Iterator<Item = u64>,
+    now_ms: u64,
+) -> bool {
+    !is_first_timeline(timeline)
+        && listed.any(|at| Some(at) > last_saved && at / 1_000_000 <= now_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_and_a_recovery_change_the_timeline() {
+        let current = timeline(&[1; 16], 1, 1);
+        for (recorded, want) in [
+            (current.clone(), History::Continuous),
+            (timeline(&[1; 16], 0, 1), History::Restored),
+            (timeline(&[1; 16], 1, 0), History::Restored),
+            (timeline(&[2; 16], 1, 1), History::OtherCluster),
+            (String::new(), History::Unrecorded),
+        ] {
+            let outcome = Outcome {
+                timeline: recorded,
+                ..Outcome::default()
+            };
+            assert_eq!(history(&outcome, &current), want, "{outcome:?}");
+        }
+    }
+
+    #[test]
+    fn a_file_that_the_outcome_does_not_know_shows_a_restore() {
+        for (timeline, last_saved, newest, want) in [
+            ("c/0", Some(1), 2, false),
+            ("c/1", Some(1), 2, true),
+            ("c/0/1", Some(1), 2, true),
+            ("c/1", Some(2), 2, false),
+            ("c/1", None, 2, true),
+            ("c/1", Some(1), u64::MAX, false),
+        ] {
+            let found = was_set_back(timeline, last_saved, [1, newest].into_iter(), 5);
+            assert_eq!(found, want, "{timeline} {last_saved:?} {newest}");
+        }
+    }
+}

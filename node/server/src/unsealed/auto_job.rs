@@ -1,0 +1,303 @@
+//! One attempt of a schedule: saves a snapshot, applies the retention, and records the outcome.
+//!
+//! Invariants
+//! - Nothing is deleted before the attempt is committed, so a node that has lost its leadership or cannot write deletes nothing.
+//! - A schedule that was restored from another cluster fails until it is written again: that cluster may still use the location.
+
+use std::{io, sync::Arc, time::Instant};
+
+use strongroom_backup::destination::Listed;
+use strongroom_base::{clock, errors::chain};
+use strongroom_core::{
+    snapshot_auto::{self, Outcome, RETENTION_SUSPENDED, Schedule, is_first_timeline},
+    snapshot_locations,
+    storage::StorageError,
+};
+use strongroom_kit::Feature;
+use tokio::sync::Mutex;
+
+use super::{
+    auto::{STEP, timeline},
+    auto_bucket,
+    auto_files::{ContentCache, PruneError, ScheduleFiles, directory_of},
+    auto_folder,
+    auto_history::{History, history, was_set_back},
+    auto_retention::{ENDING, Retention, taken_at, unused_name},
+    save::ScheduleStamp,
+};
+use crate::{
+    process::options::cluster_uuid,
+    shared::{Running, Shared},
+};
+
+#[derive(Debug, thiserror::Error)]
+enum JobError {
+    #[error("the node is sealed")]
+    Sealed,
+    #[error("the schedule was changed, deleted or restored during the attempt")]
+    Outdated,
+    #[error(
+        "the schedule was restored from another cluster, which may still write the same files; \
+         write the schedule again, with another path_prefix if that cluster is running"
+    )]
+    OtherCluster,
+    #[error("the schedule's location is missing; write the schedule again")]
+    NoLocation,
+    #[error("{0}")]
+    Destination(String, #[source] io::Error),
+    #[error("{RETENTION_SUSPENDED}")]
+    Suspended,
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Prune(#[from] PruneError),
+}
+
+/// What is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Work {
+    Snapshot,
+    /// The last snapshot was saved, and only its retention failed.
+    Retention,
+}
+
+/// See the module's description.
+pub(super) struct Job {
+    pub(super) shared: Arc<Shared>,
+    pub(super) running: Arc<Running>,
+    /// Held with a checkpoint.
+    pub(super) turn: Arc<Mutex<()>>,
+    pub(super) cache: ContentCache,
+    pub(super) name: String,
+    pub(super) schedule: Schedule,
+    /// The one that `schedule` and `outcome` were read on.
+    pub(super) timeline: String,
+    pub(super) outcome: Outcome,
+}
+
+impl Job {
+    pub(super) async fn run(mut self, work: Work) {
+        let started = clock::now_ms();
+        let was_suspended = self.outcome.is_retention_suspended();
+        let saved = match work {
+            Work::Snapshot => Box::pin(self.save()).await,
+            Work::Retention => Ok(self.outcome.last_url.clone()),
+        };
+        let mut outcome = self.outcome.clone();
+        if work == Work::Snapshot {
+            outcome.last_start_ms = started;
+        }
+
+        let error = match saved {
+            Ok(url) => {
+                let pruned = Box::pin(self.prune(&url, outcome.last_start_ms)).await;
+                outcome.last_url = url;
+                pruned
+                    .err()
+                    .map(|error| outcome.retention_error(&chain(&error)))
+            }
+            Err(error) if outcome.is_retention_suspended() => {
+                Some(format!("{}; {RETENTION_SUSPENDED}", chain(&error)))
+            }
+            Err(error) => Some(chain(&error)),
+        };
+        outcome.consecutive_errors = match &error {
+            Some(error) => {
+                tracing::error!(schedule = self.name, %error, "a scheduled snapshot failed");
+                outcome.consecutive_errors.saturating_add(1)
+            }
+            None => 0,
+        };
+        outcome.last_error = error.unwrap_or_default();
+        if work == Work::Snapshot {
+            outcome.last_end_ms = clock::now_ms();
+            outcome.node.clone_from(&self.shared.config.storage.node_id);
+        }
+
+        // Keeps what a write of the schedule has changed during the attempt.
+        let recorded = self.record(|stored| {
+            if was_suspended && !stored.is_retention_suspended() && stored.timeline.is_empty() {
+                return stored;
+            }
+            Outcome {
+                timeline: stored.timeline,
+                restored_ms: stored.restored_ms,
+                ..outcome
+            }
+        });
+        match Box::pin(recorded).await {
+            Ok(()) | Err(JobError::Outdated) => {}
+            Err(error) => {
+                tracing::warn!(error = %chain(&error), "the outcome of a snapshot could not be recorded");
+            }
+        }
+    }
+
+    /// Returns the URL of the new snapshot.
+    async fn save(&mut self) -> Result<String, JobError> {
+        if history(&self.outcome, &self.timeline) == History::OtherCluster {
+            return Err(JobError::OtherCluster);
+        }
+        let files = Box::pin(self.open()).await?;
+        let about = |error| JobError::Destination(files.to.url(""), error);
+        // First, so that a destination that is down costs no snapshot.
+        let listed = files.list().await.map_err(about)?;
+        Box::pin(self.enter_timeline(&files, &listed)).await?;
+
+        let (shared, running, schedule) = (&self.shared, &self.running, &self.schedule);
+        let is_used = |name: &str| listed.iter().any(|(_, file)| file.name == name);
+        let name = unused_name(&schedule.file_prefix, clock::now_ms(), is_used);
+        let stamp = self
+            .allows(Feature::BackupRetention)
+            .then(|| ScheduleStamp {
+                name: self.name.clone(),
+                timeline: self.timeline.clone(),
+            });
+        let saved = if schedule.location.is_empty() {
+            let used = match schedule.local_max_space {
+                0 => 0,
+                _ => files.used_bytes(&listed, &self.retention()).await,
+            };
+            let _turn = self.turn.lock().await;
+            Box::pin(auto_folder::save(
+                shared, running, schedule, &name, stamp, used,
+            ))
+            .await
+        } else {
+            let announced = auto_bucket::announce(shared, running, schedule, &files.to);
+            Box::pin(announced).await.map_err(about)?;
+            let (turn, client) = (&self.turn, &files.client);
+            Box::pin(auto_bucket::save(
+                shared, running, turn, client, &name, stamp,
+            ))
+            .await
+        };
+        saved.map_err(about)?;
+
+        let url = files.to.url(&name);
+        let file = url.strip_prefix("file://").unwrap_or(&url);
+        tracing::info!(schedule = self.name, %file, "saved a scheduled snapshot");
+        Ok(url)
+    }
+
+    /// Records the timeline, and a restore if there was one. Before a snapshot, so that each one contains its timeline.
+    async fn enter_timeline(
+        &mut self,
+        files: &ScheduleFiles,
+        listed: &[(u64, Listed)],
+    ) -> Result<(), JobError> {
+        let now_ms = clock::now_ms();
+        let can_record = self.allows(Feature::VaultSettings);
+        let is_restored = match history(&self.outcome, &self.timeline) {
+            History::Continuous => return Ok(()),
+            History::Restored | History::OtherCluster => true,
+            History::Unrecorded if self.outcome.is_retention_suspended() => true,
+            // Nothing distinguishes it from a schedule that was just created.
+            History::Unrecorded if !can_record && self.outcome.last_url.is_empty() => false,
+            History::Unrecorded => {
+                let last = file_name(&self.outcome.last_url);
+                let last = taken_at(last, &self.schedule.file_prefix, ENDING);
+                if !is_first_timeline(&self.timeline) {
+                    // A restored copy finds the last snapshot that it knows of, or a later one, under the original's ID.
+                    let own = cluster_uuid(&self.running.cluster_id);
+                    let found = files.inspect(listed).await;
+                    let mut since_last = found.iter().filter(|file| Some(file.named_at) >= last);
+                    if since_last.any(|file| file.is_of_other_cluster(&own)) {
+                        return Err(JobError::OtherCluster);
+                    }
+                }
+                let times = listed.iter().map(|(named_at, _)| *named_at);
+                was_set_back(&self.timeline, last, times, now_ms)
+            }
+        };
+        if !can_record {
+            if is_restored {
+                RETENTION_SUSPENDED.clone_into(&mut self.outcome.last_error);
+            }
+            return Ok(());
+        }
+        let mut entered = self.outcome.clone();
+        entered.timeline.clone_from(&self.timeline);
+        entered.restored_ms = is_restored.then_some(now_ms);
+        if entered.is_retention_suspended() {
+            entered.last_error.clear();
+        }
+        self.record(|_| entered.clone()).await?;
+        self.outcome = entered;
+        Ok(())
+    }
+
+    async fn prune(&self, newest_url: &str, last_start_ms: u64) -> Result<(), JobError> {
+        if self.outcome.is_retention_suspended() {
+            return Err(JobError::Suspended);
+        }
+        let committed = self.record(|stored| Outcome {
+            last_start_ms,
+            ..stored
+        });
+        Box::pin(committed).await?;
+
+        let core = self.running.core().ok_or(JobError::Sealed)?;
+        let (_, unreadable) = snapshot_auto::schedules_and_unreadable(&core).await?;
+        let is_location_shared = unreadable > 0
+            || snapshot_auto::directory_user(&core, &self.name, &self.schedule)
+                .await?
+                .is_some();
+        drop(core);
+        let files = Box::pin(self.open()).await?;
+        let retention = Retention {
+            is_location_shared,
+            ..self.retention()
+        };
+        Ok(Box::pin(files.prune(&retention, file_name(newest_url))).await?)
+    }
+
+    fn retention(&self) -> Retention {
+        Retention {
+            cluster_id: cluster_uuid(&self.running.cluster_id),
+            schedule: self.name.clone(),
+            timeline: self.timeline.clone(),
+            retain: self.schedule.retain,
+            restored_ms: self.outcome.restored_ms,
+            is_location_shared: false,
+            now_ms: clock::now_ms(),
+        }
+    }
+
+    async fn open(&self) -> Result<ScheduleFiles, JobError> {
+        let to = if self.schedule.location.is_empty() {
+            directory_of(&self.schedule)
+        } else {
+            let core = self.running.core().ok_or(JobError::Sealed)?;
+            let location = snapshot_locations::get(&core, &self.schedule.location).await?;
+            location.ok_or(JobError::NoLocation)?.destination
+        };
+        let url = to.url("");
+        let opened = ScheduleFiles::open(to, &self.schedule, self.cache.clone()).await;
+        opened.map_err(|error| JobError::Destination(url, error))
+    }
+
+    fn allows(&self, feature: Feature) -> bool {
+        let core = self.running.core();
+        core.is_some_and(|core| core.storage().feature_level() >= feature.level())
+    }
+
+    /// Replaces the stored outcome.
+    async fn record(&self, change: impl FnOnce(Outcome) -> Outcome) -> Result<(), JobError> {
+        let core = self.running.core().ok_or(JobError::Sealed)?;
+        let stored = snapshot_auto::schedules(&core)
+            .await?
+            .into_iter()
+            .find(|(name, schedule, _)| *name == self.name && *schedule == self.schedule);
+        let (_, _, stored) = stored.ok_or(JobError::Outdated)?;
+        if timeline(&self.running) != self.timeline {
+            return Err(JobError::Outdated);
+        }
+        let outcome = change(stored);
+        Ok(snapshot_auto::record(&core, &self.name, &outcome, Instant::now() + STEP).await?)
+    }
+}
+
+fn file_name(url: &str) -> &str {
+    url.rsplit_once('/').map_or(url, |(_, name)| name)
+}

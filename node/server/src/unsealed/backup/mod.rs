@@ -1,0 +1,253 @@
+//! Continuous backup: starts and stops the leader's writer, holds the log on every node, and publishes the metrics and the health.
+//!
+//! Invariant: this loop never waits for a destination or the seal.
+
+pub(crate) mod needs;
+mod retention;
+mod store;
+mod tail;
+mod writer;
+mod written;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use strongroom_base::{clock, errors::chain};
+use strongroom_core::{
+    backup::{self, Config},
+    core::Core,
+    storage::StorageError,
+};
+use strongroom_kit::Feature;
+use strongroom_raft::{Change, Effect};
+use tokio::task::JoinSet;
+
+use super::log_hold::Consumer;
+use crate::{
+    process::options::cluster_uuid,
+    shared::{Running, Shared},
+};
+
+const LOOK: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+const FLUSH_POLL: Duration = Duration::from_millis(20);
+/// How much of the log is read to find the oldest change that is not in the backup.
+const PEEK_BYTES: usize = 64 << 10;
+
+/// What the writer publishes. 0 stands for none.
+#[derive(Default)]
+struct Progress {
+    /// The last index in the current chain.
+    shipped: AtomicU64,
+    /// The next chain starts at this index or later.
+    next_base: AtomicU64,
+    errors: AtomicU64,
+}
+
+/// Lets a restore wait for the writer.
+#[derive(Default)]
+pub(crate) struct Flush {
+    wanted: AtomicU64,
+    /// The backup lacks no change through this log index.
+    reached: AtomicU64,
+}
+
+impl Flush {
+    fn is_awaited(&self) -> bool {
+        self.reached.load(Ordering::Relaxed) < self.wanted.load(Ordering::Relaxed)
+    }
+}
+
+/// Has the changes so far written to the backup, if there is one, and waits a limited time for that. Only on the leader.
+pub(crate) async fn flush(running: &Running) {
+    let Some(core) = running.core() else { return };
+    if !matches!(backup::config_version(&core).await, Ok(Some(_))) {
+        return;
+    }
+    drop(core);
+    let (state, deadline) = (&running.backup_flush, Instant::now() + FLUSH_TIMEOUT);
+    let applied = running.raft.state().applied();
+    state.wanted.store(applied, Ordering::Relaxed);
+    while state.is_awaited() {
+        if Instant::now() >= deadline {
+            tracing::warn!("the continuous backup may lack the last changes before this restore");
+            return;
+        }
+        tokio::time::sleep(FLUSH_POLL).await;
+    }
+}
+
+/// A running writer. Dropping it stops the writer.
+struct Active {
+    /// The configuration's version, and the timeline.
+    of: (u64, [u8; 16]),
+    progress: Arc<Progress>,
+    task: JoinSet<()>,
+    /// The last index in the backup when a later change was first seen, and that change's time.
+    behind: Option<(u64, u64)>,
+}
+
+/// Runs as long as the node.
+pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+    metrics::describe_gauge!(
+        "strongroom.backup.enabled",
+        "1 on the leader if continuous backup is configured"
+    );
+    metrics::describe_gauge!(
+        "strongroom.backup.age_seconds",
+        "Age of the oldest change that is not in the backup yet"
+    );
+    metrics::describe_gauge!(
+        "strongroom.backup.failing",
+        "1 on the leader if the last backup attempt failed"
+    );
+    metrics::describe_counter!(
+        "strongroom.backup.gaps_total",
+        "Times that the log lacked changes that the backup needed"
+    );
+    metrics::counter!("strongroom.backup.gaps_total").increment(0);
+    let mut active: Option<Active> = None;
+    let mut was_unreadable = false;
+    loop {
+        let looked = Box::pin(look(&shared, &running, &mut active)).await;
+        if let Err(error) = &looked
+            && !was_unreadable
+        {
+            tracing::warn!(error = %chain(error), "the backup configuration could not be read");
+        }
+        was_unreadable = looked.is_err();
+        let leads = running.raft.watch().borrow().is_ready_leader;
+        let (mut failing, mut age_ms) = (leads && was_unreadable, 0);
+        if let Some(active) = &mut active {
+            if let Some(Err(error)) = active.task.try_join_next()
+                && let Ok(panic) = error.try_into_panic()
+            {
+                std::panic::resume_unwind(panic);
+            }
+            failing |= active.progress.errors.load(Ordering::Relaxed) > 0;
+            age_ms = Box::pin(active.age_ms(&running)).await;
+        }
+        let health = backup::Health {
+            age_ms: active.is_some().then_some(age_ms),
+            is_failing: failing,
+        };
+        running.backup_health.store(leads.then(|| Arc::new(health)));
+        metrics::gauge!("strongroom.backup.enabled").set(f64::from(u8::from(active.is_some())));
+        metrics::gauge!("strongroom.backup.failing").set(f64::from(u8::from(failing)));
+        metrics::gauge!("strongroom.backup.age_seconds")
+            .set(Duration::from_millis(age_ms).as_secs_f64());
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// Has commands carry their time, if the feature `level` allows that.
+pub(crate) fn stamp_commands(running: &Running, level: u32) {
+    let is_allowed = Feature::ContinuousBackup.require(level).is_ok();
+    let now: fn() -> u64 = clock::now_ms;
+    running.raft.stamp_commands(is_allowed.then_some(now));
+}
+
+async fn look(
+    shared: &Arc<Shared>,
+    running: &Arc<Running>,
+    active: &mut Option<Active>,
+) -> Result<(), StorageError> {
+    let leads = running.raft.watch().borrow().is_ready_leader;
+    let timeline = running.raft.state().timeline();
+    drop(active.take_if(|active| !leads || active.of.1 != timeline));
+    let Some(core) = running.core() else {
+        // A restore may have lowered the feature level.
+        running.raft.stamp_commands(None);
+        return Ok(());
+    };
+    stamp_commands(running, core.storage().feature_level());
+    let Some(version) = backup::config_version(&core).await? else {
+        *active = None;
+        running.log_hold.set(&running.raft, Consumer::Backup, None);
+        return Ok(());
+    };
+    drop(active.take_if(|active| active.of.0 != version));
+    let recorded = recorded_index(running, &core).await?;
+    let next_base = active
+        .as_ref()
+        .map(|active| active.progress.next_base.load(Ordering::Relaxed));
+    let held = [recorded, next_base.unwrap_or_default()];
+    let held = held.into_iter().filter(|index| *index > 0).min();
+    running.log_hold.set(&running.raft, Consumer::Backup, held);
+    if leads
+        && active.is_none()
+        && let Some(config) = Box::pin(backup::config(&core)).await?
+    {
+        let status = backup::status(&core).await?;
+        let progress = Arc::new(Progress::default());
+        progress.shipped.store(recorded, Ordering::Relaxed);
+        let writer = writer::Writer::new(
+            Arc::clone(shared),
+            Arc::clone(running),
+            config,
+            (timeline, status),
+            Arc::clone(&progress),
+        );
+        let mut task = JoinSet::new();
+        task.spawn(Box::pin(writer.run()));
+        *active = Some(Active {
+            of: (version, timeline),
+            progress,
+            task,
+            behind: None,
+        });
+    }
+    Ok(())
+}
+
+/// The backup of this timeline has all changes through this index, according to the replicated status.
+async fn recorded_index(running: &Running, core: &Core) -> Result<u64, StorageError> {
+    let status = Box::pin(backup::status(core)).await?;
+    let is_current = status.timeline == hex::encode(running.raft.state().timeline());
+    Ok(if is_current { status.last_index } else { 0 })
+}
+
+fn is_own(running: &Running, config: &Config) -> bool {
+    config.cluster_id == cluster_uuid(&running.cluster_id)
+}
+
+/// The first change that is more than a write of the backup's status.
+fn first_news<'c>(changes: &'c [Change], status_key: &[u8]) -> Option<&'c Change> {
+    changes.iter().find(|change| {
+        change.effects.iter().any(|effect| {
+            let (Effect::Put { key, .. } | Effect::Delete { key }) = effect;
+            key.as_ref() != status_key
+        })
+    })
+}
+
+impl Active {
+    async fn age_ms(&mut self, running: &Running) -> u64 {
+        let (shipped, now) = (
+            self.progress.shipped.load(Ordering::Relaxed),
+            clock::now_ms(),
+        );
+        if self.behind.is_none_or(|(index, _)| index != shipped) {
+            let key = running
+                .core()
+                .and_then(|core| backup::status_key(&core).ok());
+            let since = match (running.raft.changes(shipped, PEEK_BYTES).await, key) {
+                (Ok(found), Some(key)) if shipped > 0 => {
+                    first_news(&found.changes, &key).map(|change| change.time_ms)
+                }
+                _ => Some(now),
+            };
+            self.behind = since.map(|ms| (shipped, if ms == 0 { now } else { ms.min(now) }));
+        }
+        self.behind.as_mut().map_or(0, |(_, since)| {
+            // Otherwise the age would stay 0 after the clock was set back.
+            *since = now.min(*since);
+            now - *since
+        })
+    }
+}

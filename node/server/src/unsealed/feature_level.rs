@@ -1,0 +1,99 @@
+//! Follows the cluster's feature level: records it in the data directory, then lets the API use it.
+//!
+//! Needs no HSM, so a node whose HSM is unavailable is protected from a downgrade too.
+//!
+//! Invariants
+//! - This node writes nothing of a level that is not on record in its data directory.
+//! - A node that meets a level that it does not support exits.
+
+use std::{path::Path, time::Duration};
+
+use strongroom_backup::snapshot::SEAL_CONFIG;
+use strongroom_base::errors::chain;
+use strongroom_kit::feature::{MAX_LEVEL, MIN_LEVEL};
+use strongroom_seal::{
+    barrier::core_key,
+    config::{ConfigError, SealConfig},
+};
+
+use super::startup_files;
+use crate::shared::Running;
+
+const POLL: Duration = Duration::from_millis(100);
+
+// The crates do not know each other, so each states the levels that it supports.
+const _: () = {
+    let (raft, seal) = (
+        strongroom_raft::FEATURE_LEVELS,
+        strongroom_seal::config::FEATURE_LEVELS,
+    );
+    assert!(*raft.start() == MIN_LEVEL && *raft.end() == MAX_LEVEL);
+    assert!(*seal.start() == MIN_LEVEL && *seal.end() == MAX_LEVEL);
+};
+
+/// Records `level` in data directory `dir`. Returns the level on record, which may be higher.
+pub(crate) async fn record(dir: &Path, level: u32) -> Result<u32, String> {
+    let dir = dir.to_owned();
+    let write = move || strongroom_raft::record_feature_level(&dir, level);
+    let recorded = tokio::task::spawn_blocking(write).await;
+    recorded
+        .map_err(|error| chain(&error))?
+        .map_err(|error| chain(&error))
+}
+
+/// Returns only when the node must exit, with the reason.
+pub(crate) async fn follow(
+    dir: &Path,
+    identity: &strongroom_raft::Identity,
+    running: &Running,
+) -> String {
+    let key = core_key(SEAL_CONFIG);
+    // The count of restores and the log index of the row that `level` is from.
+    let (mut seen, mut level) = (None, MIN_LEVEL);
+    let mut last_error = String::new();
+    let mut scrubs = 0;
+    loop {
+        let before = std::mem::replace(&mut scrubs, running.raft.integrity_stats().scrubs);
+        if before != scrubs
+            && let Err(error) = startup_files::rewrite(dir, identity, running).await
+        {
+            tracing::warn!(%error, "node.json and seal.json were not rewritten after the scrub");
+        }
+        let restores = running.raft.state().restores();
+        // A failed read means a restore or a shutdown; storage failures are reported by Raft.
+        if let Ok(Some((index, json))) = running.raft.get_at(restores, &key).await
+            && seen != Some((restores, index))
+        {
+            match SealConfig::from_json(&json) {
+                Ok(config) => (seen, level) = (Some((restores, index)), config.level()),
+                Err(error @ (ConfigError::Level { .. } | ConfigError::Format { .. })) => {
+                    return error.to_string();
+                }
+                // Reported by the task that follows the keys.
+                Err(ConfigError::Parse(_) | ConfigError::Content(_)) => {}
+            }
+        }
+        let known = running.raft.recorded_level();
+        let recorded = if level > known {
+            record(dir, level).await
+        } else {
+            Ok(known)
+        };
+        match recorded {
+            Ok(recorded) => {
+                if let Some(served) = running.core.load_full()
+                    && seen.is_some_and(|(restores, _)| restores == served.restores)
+                {
+                    served.core.storage().raise_feature_level(level);
+                }
+                running.raft.set_recorded_level(recorded);
+            }
+            Err(error) if error == last_error => {}
+            Err(error) => {
+                tracing::error!(%error, level, "recording the feature level failed; retrying");
+                last_error = error;
+            }
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}

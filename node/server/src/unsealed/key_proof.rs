@@ -1,0 +1,170 @@
+//! One node's proof that it could open a snapshot after a restart.
+//!
+//! In: the snapshot's wrapped keys, and how its values are wrapped. Out: the keys that do not open, by name.
+//!
+//! Invariants
+//! - The keys that the node serves by are not touched, and no request waits.
+//! - A response holds nothing that was decrypted, and only the root key and the keyring are decrypted, at their own paths.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use strongroom_base::errors::chain;
+use strongroom_config::Seal;
+use strongroom_raft::is_safeguard_disabled;
+use strongroom_seal::{
+    config::SealConfig,
+    hsm::{Hsm, HsmConfig, HsmError, KeyFailure},
+    needs::Wrapping,
+};
+
+use crate::{
+    cluster::candidate::is_transient,
+    keys::{
+        bundle::{OpenKeyringError, SealBundle},
+        seals::hsm_config,
+    },
+    process::hsm_helper,
+    shared::Shared,
+};
+
+/// Name of the call between members.
+pub(crate) const CALL: &str = "restore-proof";
+/// How long a proof may take on one node, waiting for an earlier one included.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
+const GIVE_UNSEAL_KEYS: &str = "this node does not have the unseal keys that were valid when the snapshot was taken; provide them with \
+    `operator unseal` within an hour, and restore again";
+const NEEDS_OPERATORS: &str = "it requires unseal keys or break-glass shares that this node has not received for its configuration; \
+    restore into an empty node, which asks for them";
+
+/// What the leader sends.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ProofRequest {
+    /// The JSON of the [`SealBundle`] that would be committed. A string, so that a member can report one that it cannot read.
+    pub(crate) bundle: String,
+    pub(crate) needs: Vec<Wrapping>,
+}
+
+/// What a member responds.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ProofResponse {
+    /// Empty: it opens everything.
+    pub(crate) failures: Vec<ProofFailure>,
+}
+
+/// Something that a node needs and cannot open.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ProofFailure {
+    /// Names the key and the cause.
+    pub(crate) message: String,
+    /// Whether it is an outage.
+    pub(crate) is_transient: bool,
+}
+
+/// Whether a test has switched the proof off; only the leader's keyring check is left then.
+pub(crate) fn is_disabled() -> bool {
+    is_safeguard_disabled("restore-proof")
+}
+
+/// Handles the leader's call.
+pub(crate) async fn respond(
+    shared: &Shared,
+    request: ProofRequest,
+) -> Result<ProofResponse, String> {
+    let failures = match SealBundle::parse(request.bundle.as_bytes()) {
+        Ok(bundle) => prove(shared, &bundle, &request.needs).await.err(),
+        Err(error) => Some(vec![ProofFailure {
+            message: format!("the snapshot's seal data: {}", chain(&error)),
+            is_transient: false,
+        }]),
+    };
+    Ok(ProofResponse {
+        failures: failures.unwrap_or_default(),
+    })
+}
+
+/// Opens `bundle` and the keys of `needs` as at a cold start. Returns a handle that works by the snapshot's keys.
+pub(crate) async fn prove(
+    shared: &Shared,
+    bundle: &SealBundle,
+    needs: &[Wrapping],
+) -> Result<Hsm, Vec<ProofFailure>> {
+    let proof = async {
+        let _alone = shared.restorer.proofs.lock().await;
+        let hsm = open(shared, &bundle.config, needs).await?;
+        match bundle.try_open(&hsm).await {
+            Ok(()) => Ok(hsm),
+            Err(error) => Err(vec![keyring_failure(&error)]),
+        }
+    };
+    let proof = tokio::time::timeout(TIMEOUT, Box::pin(proof)).await;
+    proof.unwrap_or_else(|_| Err(vec![keyring_failure(&HsmError::Timeout.into())]))
+}
+
+/// As [`prove`], without a keyring.
+pub(crate) async fn open_keys(
+    shared: &Shared,
+    config: &SealConfig,
+    needs: &[Wrapping],
+) -> Result<Hsm, Vec<ProofFailure>> {
+    let opened = async {
+        let _alone = shared.restorer.proofs.lock().await;
+        open(shared, config, needs).await
+    };
+    let opened = tokio::time::timeout(TIMEOUT, Box::pin(opened)).await;
+    opened.unwrap_or_else(|_| Err(vec![keyring_failure(&HsmError::Timeout.into())]))
+}
+
+async fn open(
+    shared: &Shared,
+    config: &SealConfig,
+    needs: &[Wrapping],
+) -> Result<Hsm, Vec<ProofFailure>> {
+    if is_disabled() {
+        let opened = shared.hsm.open_warm(config).await;
+        return opened.map_err(|error| vec![keyring_failure(&error.into())]);
+    }
+    let reconnect = |name: &str| isolated(shared, name);
+    let failures = match shared.hsm.open_cold(config, needs, &reconnect).await {
+        Ok(hsm) => return Ok(hsm),
+        Err(failures) => failures,
+    };
+    let is_locked = |failure: &KeyFailure| failure.error == HsmError::Locked;
+    let takes_unseal_keys = shared.config.seal.is_opened_by_hand()
+        && shared.running().is_some()
+        && shared.hsm.awaits_break_glass(config).is_none();
+    if takes_unseal_keys && failures.iter().any(is_locked) {
+        shared.restorer.unseal_keys.request(config);
+    }
+    let describe = |failure: &KeyFailure| ProofFailure {
+        message: match (is_locked(failure), takes_unseal_keys) {
+            (true, true) => format!("{}: {GIVE_UNSEAL_KEYS}", failure.key_name()),
+            (true, false) => format!("{}: {NEEDS_OPERATORS}", failure.key_name()),
+            (false, _) => format!("{}: {}", failure.key_name(), failure.error),
+        },
+        is_transient: !is_locked(failure) && is_transient(&failure.error),
+    };
+    Err(failures.iter().map(describe).collect())
+}
+
+/// The configuration of the HSM with this seal name, for a short-lived helper process.
+fn isolated(shared: &Shared, name: &str) -> Option<HsmConfig> {
+    let seals = shared.seals.borrow();
+    let Seal::Pkcs11(seal) = &seals.named().find(|named| named.name == name)?.seal else {
+        return None;
+    };
+    let mut hsm = hsm_config(seal, &shared.config);
+    hsm.max_parallel = 1;
+    hsm.gives_entropy = false;
+    hsm.helper
+        .get_or_insert_with(|| hsm_helper::command(&shared.config, hsm_helper::DEFAULT_MEMORY));
+    Some(hsm)
+}
+
+fn keyring_failure(error: &OpenKeyringError) -> ProofFailure {
+    ProofFailure {
+        message: format!("the snapshot's keyring: {}", chain(error)),
+        is_transient: matches!(error, OpenKeyringError::Hsm(error) if is_transient(error)),
+    }
+}

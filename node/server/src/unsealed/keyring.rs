@@ -1,0 +1,89 @@
+//! Follows the keyring in the state, so that this node works by the newest keys.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use strongroom_base::errors::chain;
+use strongroom_raft::{StateError, fail_point};
+
+use crate::{
+    keys::{
+        Keys,
+        bundle::{BundleError, SealBundle},
+    },
+    shared::{Running, Shared},
+};
+
+/// How often the state is polled for new keys; `Keys::wanted` ends the wait early.
+const POLL: Duration = Duration::from_millis(250);
+
+/// Follows the keys in the state until a restore replaces all data. Never returns.
+pub(crate) async fn follow(shared: &Shared, running: &Running, keys: &Keys) {
+    // Why the newest keys do not open.
+    let mut trouble: Option<String> = None;
+    loop {
+        tokio::select! {
+            () = keys.wanted.notified() => {}
+            () = tokio::time::sleep(POLL) => {}
+        }
+        let Err(why) = learn(shared, running, keys).await else {
+            if trouble.take().is_some() {
+                running.trouble.store(None);
+                running.keys_are_old.store(false, Ordering::Relaxed);
+                tracing::info!("decrypted the newest keys");
+            }
+            continue;
+        };
+        running.keys_are_old.store(true, Ordering::Relaxed);
+        if trouble.as_ref() != Some(&why) {
+            tracing::error!("{why}");
+            running.trouble.store(Some(Arc::new(why.clone())));
+            trouble = Some(why);
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Takes over what is newer in the state than the keys in use.
+async fn learn(shared: &Shared, running: &Running, keys: &Keys) -> Result<(), String> {
+    let failed =
+        |why: String| format!("the cluster's keys were rotated; decrypting the new keys: {why}");
+    let _turn = running.keys_turn.lock().await;
+    let known = running.bundle.load_full();
+    let stored = match SealBundle::from_state(&running.raft.state()) {
+        // The node stops.
+        Err(BundleError::State(StateError::Closed)) => return Ok(()),
+        Err(error @ BundleError::State(_)) => return Err(chain(&error)),
+        stored => stored.map_err(|error| failed(chain(&error)))?,
+    };
+    let is_newer = |stored: &SealBundle| {
+        stored.restores == known.restores
+            && (stored.index > known.index || stored.keyring_at > keys.in_use().since)
+    };
+    let Some(newer) = stored.filter(is_newer) else {
+        return Ok(());
+    };
+    let keyring = newer.open(&shared.hsm).await;
+    let keyring = keyring.map_err(|error| failed(chain(&error)))?;
+    if newer.config != known.config {
+        // Whatever was wrapped before was wrapped by another key.
+        keys.wrapper.clear().await;
+    }
+    running
+        .identity
+        .renew(&keyring)
+        .map_err(|error| failed(chain(&error)))?;
+    let term = keyring.active_term();
+    keys.replace(keyring, &newer);
+    fail_point("keys-opened");
+    if let Err(error) = newer.save(&shared.config.storage.path) {
+        // The copy in the state is newer, so that the next start does without.
+        tracing::error!(error = %chain(&error), "the new seal data could not be written to disk");
+    }
+    running.bundle.store(Arc::new(newer));
+    running.seal_key_wanted.notify_one();
+    tracing::info!(term, "this node switched to the new keys");
+    Ok(())
+}

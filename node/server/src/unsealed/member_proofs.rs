@@ -1,0 +1,225 @@
+//! Asks every member for its [proof](super::key_proof), and decides whether a restore may proceed.
+//!
+//! | A member | Without force | With force |
+//! |---|---|---|
+//! | cannot open a key | refused | refused |
+//! | does not respond, or runs version 0.1.0 | allowed if the snapshot needs only the active key | allowed |
+//!
+//! A majority of the voters must respond in any case.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use strongroom_core::{
+    ports::SnapshotError,
+    restore::{NodeProof, ProofStatus},
+};
+use strongroom_raft::MemberStatus;
+
+use super::key_proof::{self, ProofFailure, ProofRequest, ProofResponse};
+use crate::{
+    cluster::candidate::{bad, unavailable},
+    net::member_call::{self, CallError},
+    shared::Running,
+};
+
+/// Added to a member's own timeout, so that its response arrives first.
+const NETWORK: Duration = Duration::from_secs(5);
+/// Failures of one node that an error lists.
+const MAX_LISTED: usize = 8;
+
+/// The result of one member.
+pub(crate) struct MemberProof {
+    pub(crate) raft_id: u64,
+    name: String,
+    voter: bool,
+    /// The keys that it cannot open.
+    outcome: Result<Vec<ProofFailure>, CallError>,
+}
+
+/// What may stand in for a missing proof.
+#[derive(Clone, Copy)]
+pub(crate) struct Allowance {
+    pub(crate) force: bool,
+    /// Every value opens by the key that each member needs to start anyway.
+    pub(crate) needs_only_active_key: bool,
+}
+
+impl MemberProof {
+    /// Of a node that is in no cluster.
+    pub(crate) fn alone(name: &str, failures: Vec<ProofFailure>) -> Self {
+        Self {
+            raft_id: 0,
+            name: name.to_owned(),
+            voter: true,
+            outcome: Ok(failures),
+        }
+    }
+
+    pub(crate) fn report(&self) -> NodeProof {
+        NodeProof {
+            node_id: self.name.clone(),
+            status: match &self.outcome {
+                Ok(_) => ProofStatus::Verified,
+                Err(CallError::Unsupported) => ProofStatus::Unsupported,
+                Err(CallError::Failed(_)) => ProofStatus::Unreachable,
+            },
+        }
+    }
+
+    fn failures(&self) -> &[ProofFailure] {
+        self.outcome.as_deref().unwrap_or_default()
+    }
+
+    /// Why it has given no proof.
+    fn gap(&self) -> Option<String> {
+        let name = &self.name;
+        Some(match self.outcome.as_ref().err()? {
+            CallError::Unsupported => {
+                format!("node {name} runs version 0.1.0, which cannot prove that it opens the keys")
+            }
+            CallError::Failed(why) => format!("node {name} does not respond ({why})"),
+        })
+    }
+}
+
+/// Asks all other members, learners included, in parallel. `own`: the failures of this node.
+pub(crate) async fn ask(
+    running: &Running,
+    request: &ProofRequest,
+    own: &[ProofFailure],
+) -> Vec<MemberProof> {
+    tracing::info!("asking the members whether they can open a snapshot's keys");
+    let deadline = Instant::now() + key_proof::TIMEOUT + NETWORK;
+    let ask = |member: MemberStatus| async move {
+        let (forwarder, raft_id) = (&running.forwarder, member.raft_id);
+        let outcome = if raft_id == running.raft_id {
+            Ok(own.to_vec())
+        } else if key_proof::is_disabled() {
+            Ok(Vec::new())
+        } else {
+            let response =
+                member_call::call(forwarder, raft_id, key_proof::CALL, request, deadline);
+            response.await.map(|ProofResponse { failures }| failures)
+        };
+        MemberProof {
+            raft_id,
+            name: member.info.name,
+            voter: member.voter,
+            outcome,
+        }
+    };
+    join_all(running.raft.status().members.into_iter().map(ask)).await
+}
+
+/// Refuses the restore, or returns a warning for each member that has given no proof.
+pub(crate) fn decide(
+    members: &[MemberProof],
+    allowance: Allowance,
+) -> Result<Vec<String>, SnapshotError> {
+    if members.iter().any(|one| !one.failures().is_empty()) {
+        return Err(refusal(members));
+    }
+    let is_unreachable = |one: &&MemberProof| matches!(one.outcome, Err(CallError::Failed(_)));
+    let unreachable = || members.iter().filter(is_unreachable);
+    let voters = members.iter().filter(|one| one.voter).count();
+    let has_majority = 2 * unreachable().filter(|one| one.voter).count() < voters;
+    let may_skip = allowance.force || allowance.needs_only_active_key;
+    if unreachable().next().is_some() && !(may_skip && has_majority) {
+        let gaps: Vec<_> = unreachable().filter_map(MemberProof::gap).collect();
+        let remedy = if has_majority {
+            "the snapshot needs keys other than the cluster's active one (`snapshot inspect` lists them): start or remove such a node, or \
+             use -force to restore without its proof"
+        } else {
+            "a majority of the voters must respond"
+        };
+        return Err(unavailable(format!(
+            "every member must prove that it can open the snapshot's keys, so nothing was changed: {}; {remedy}",
+            gaps.join("; ")
+        )));
+    }
+    let gaps: Vec<_> = members.iter().filter_map(MemberProof::gap).collect();
+    if !(gaps.is_empty() || may_skip) {
+        return Err(bad(format!(
+            "the snapshot needs keys other than the cluster's active one, so nothing was changed: {}; upgrade such a node, or make sure \
+             that it has the keys that `snapshot inspect` lists and use -force",
+            gaps.join("; ")
+        )));
+    }
+    Ok(gaps)
+}
+
+/// Names each node that cannot open a key, and the key.
+pub(crate) fn refusal(members: &[MemberProof]) -> SnapshotError {
+    let failed = || members.iter().filter(|one| !one.failures().is_empty());
+    let describe = |member: &MemberProof| {
+        let listed = member.failures().iter().take(MAX_LISTED);
+        let name = &member.name;
+        let listed = listed.map(|failure| format!("node {name} cannot open {}", failure.message));
+        listed.collect::<Vec<_>>().join("; ")
+    };
+    let why = format!(
+        "the snapshot's keys cannot be opened with this HSM or seal configuration, so nothing was changed: {}",
+        failed().map(describe).collect::<Vec<_>>().join("; ")
+    );
+    let may_pass = |one: &MemberProof| one.failures().iter().any(|failure| failure.is_transient);
+    if failed().all(may_pass) {
+        unavailable(why)
+    } else {
+        bad(why)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `v`: verified, `m`: a key is missing, `o`: the HSM has an outage, `u`: unreachable, `l`: an unreachable learner, `x`: 0.1.0.
+    fn member(code: char) -> MemberProof {
+        let failure = |is_transient| ProofFailure {
+            message: "key `a`".to_owned(),
+            is_transient,
+        };
+        MemberProof {
+            raft_id: 1,
+            name: code.to_string(),
+            voter: code != 'l',
+            outcome: match code {
+                'v' => Ok(Vec::new()),
+                'm' | 'o' => Ok(vec![failure(code == 'o')]),
+                'x' => Err(CallError::Unsupported),
+                _ => Err(CallError::Failed("timeout".to_owned())),
+            },
+        }
+    }
+
+    #[test]
+    fn only_a_missing_proof_can_be_forced() {
+        // The number of warnings, or the HTTP status.
+        for (members, force, needs_only_active_key, want) in [
+            ("vvv", false, false, Ok(0)),
+            ("vvm", true, true, Err(400)),
+            ("vvo", true, true, Err(503)),
+            ("vom", false, false, Err(400)),
+            ("vvu", false, true, Ok(1)),
+            ("vvu", false, false, Err(503)),
+            ("vvvl", false, false, Err(503)),
+            ("vvu", true, false, Ok(1)),
+            ("vll", true, false, Ok(2)),
+            ("vvuu", true, true, Err(503)),
+            ("vxx", false, true, Ok(2)),
+            ("vxx", false, false, Err(400)),
+            ("vxu", true, false, Ok(2)),
+        ] {
+            let proofs: Vec<_> = members.chars().map(member).collect();
+            let allowance = Allowance {
+                force,
+                needs_only_active_key,
+            };
+            let decided = decide(&proofs, allowance).map(|warnings| warnings.len());
+            let is_bad = |error| matches!(error, SnapshotError::BadSnapshot(_));
+            let decided = decided.map_err(|error| if is_bad(error) { 400 } else { 503 });
+            assert_eq!(decided, want, "{members}, force: {force}");
+        }
+    }
+}

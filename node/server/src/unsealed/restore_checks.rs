@@ -1,0 +1,262 @@
+//! The checks of a restore. They change nothing, so `snapshot-verify` runs the same ones.
+
+use strongroom_backup::snapshot::SEAL_CONFIG;
+use strongroom_base::errors::chain;
+use strongroom_core::{
+    ports::{SnapshotError, replication::DrMode},
+    restore::{RestoreOptions, SnapshotReport},
+};
+use strongroom_kit::Feature;
+use strongroom_raft::{Expect, Op};
+use strongroom_seal::{barrier::core_key, config::SealConfig, hsm::Hsm, keyring::Keyring};
+
+use super::{
+    key_proof::{self, ProofRequest},
+    member_proofs::{self, Allowance, MemberProof},
+};
+use crate::{
+    cluster::candidate::{Candidate, bad, unavailable},
+    keys::{
+        bundle::{KEYRING, SealBundle},
+        replication::ReplicationState,
+    },
+    shared::{Running, Shared},
+};
+
+/// A snapshot that the members can open.
+pub(crate) struct Checked {
+    /// Works by the snapshot's keys.
+    pub(crate) hsm: Hsm,
+    /// The snapshot's keyring with the cluster's CA, wrapped.
+    pub(crate) keyring: Vec<u8>,
+    /// Hold while the cluster's keyring, which the CA was copied from, and its seal configuration are unchanged.
+    pub(crate) conditions: Vec<Op>,
+    /// Raft IDs of the members at the time of the proof.
+    pub(crate) members: Vec<u64>,
+    pub(crate) report: SnapshotReport,
+}
+
+/// Has every member prove that it opens the snapshot as it would be committed now. Only on the leader.
+pub(crate) async fn in_cluster(
+    shared: &Shared,
+    running: &Running,
+    candidate: &Candidate,
+    force: bool,
+) -> Result<Checked, SnapshotError> {
+    let (conditions, current, mut own_keyring) = current_keys(shared, running).await?;
+    check_replication(&own_keyring, candidate)?;
+    let needs = candidate.wrappings();
+    let hsm = match key_proof::prove(shared, &candidate.bundle, &needs).await {
+        Ok(hsm) => hsm,
+        Err(failures) => {
+            // The others are asked all the same: the operator learns of every node at once.
+            let request = request(&candidate.bundle, candidate)?;
+            let mut members = member_proofs::ask(running, &request, &failures).await;
+            if members.iter().all(|one| one.raft_id != running.raft_id) {
+                members.push(MemberProof::alone(&shared.config.storage.node_id, failures));
+            }
+            let refusal = member_proofs::refusal(&members);
+            return Err(mention_other_seal(shared, candidate, force, refusal));
+        }
+    };
+    if !force {
+        let is_own_key = shared.hsm.shares_keys_of(&hsm, &candidate.whole.sealed);
+        let verifier = if is_own_key { &hsm } else { &shared.hsm };
+        candidate.check_seal(verifier).await?;
+    }
+    let revocation = revoke_foreign_secondaries(&mut own_keyring, candidate, &hsm).await?;
+    let keyring = candidate.wrap_keyring(&hsm, &own_keyring).await?;
+    let request = request(&candidate.bundle_with(&keyring), candidate)?;
+    let members = member_proofs::ask(running, &request, &[]).await;
+    let allowance = Allowance {
+        force,
+        needs_only_active_key: needs_only_active_key(candidate, &current),
+    };
+    let mut warnings = member_proofs::decide(&members, allowance)?;
+    warnings.extend(revocation);
+    warnings.extend(key_warning(&candidate.bundle.config, &current));
+    warnings.extend(seal_warning(&hsm, &candidate.bundle.config));
+    Ok(Checked {
+        hsm,
+        keyring,
+        conditions,
+        members: members.iter().map(|member| member.raft_id).collect(),
+        report: report(candidate, &members, warnings),
+    })
+}
+
+/// The replication state stays with the cluster, so the snapshot must fit it.
+fn check_replication(own: &Keyring, candidate: &Candidate) -> Result<(), SnapshotError> {
+    match ReplicationState::or_fenced(own).mode {
+        DrMode::Secondary => Err(bad(
+            "the cluster is a DR secondary, whose data comes from its primary; nothing was changed",
+        )),
+        DrMode::Primary if candidate.bundle.config.level() < Feature::Replication.level() => {
+            Err(bad(
+                "the snapshot's feature level has no DR replication; disable replication first; nothing was changed",
+            ))
+        }
+        DrMode::Primary | DrMode::Disabled => Ok(()),
+    }
+}
+
+/// A secondary was admitted to the cluster's own data. If the snapshot has another cluster's, removes all secondaries and activation tokens
+/// from `own`, and returns a warning.
+async fn revoke_foreign_secondaries(
+    own: &mut Keyring,
+    candidate: &Candidate,
+    hsm: &Hsm,
+) -> Result<Option<String>, SnapshotError> {
+    let mut state = ReplicationState::or_fenced(own);
+    let authority = state.authority.as_mut();
+    let Some(authority) = authority.filter(|it| !it.secondaries.is_empty()) else {
+        return Ok(None);
+    };
+    let restored = candidate.bundle.open(hsm).await;
+    let restored = restored.map_err(|error| unavailable(chain(&error)))?;
+    if restored.has_same_origin(own) {
+        return Ok(None);
+    }
+    let revoked: Vec<_> = std::mem::take(&mut authority.secondaries)
+        .into_keys()
+        .collect();
+    state
+        .store(own)
+        .map_err(|error| unavailable(chain(&error)))?;
+    Ok(Some(format!(
+        "the snapshot has the data of another cluster, so the restore revokes these DR secondaries: {}",
+        revoked.join(", ")
+    )))
+}
+
+/// Has a node that is in no cluster prove that it opens the snapshot. Returns a handle that works by the snapshot's keys.
+pub(crate) async fn on_empty_node(
+    shared: &Shared,
+    candidate: &Candidate,
+    options: RestoreOptions,
+) -> Result<(Hsm, SnapshotReport), SnapshotError> {
+    let alone = |failures| [MemberProof::alone(&shared.config.storage.node_id, failures)];
+    let (bundle, mut warnings) = (&candidate.bundle, Vec::new());
+    let hsm = match key_proof::prove(shared, bundle, &candidate.wrappings()).await {
+        Ok(hsm) => hsm,
+        Err(failures) => {
+            let refusal = member_proofs::refusal(&alone(failures));
+            let Ok(hsm) = key_proof::prove(shared, bundle, &candidate.core_wrappings()).await
+            else {
+                return Err(refusal);
+            };
+            hsm.mend().await;
+            let lost = hsm.count_unreadable(&bundle.config, &candidate.needs.needs);
+            if !options.allow_data_loss {
+                let SnapshotError::BadSnapshot(why) = refusal else {
+                    return Err(refusal);
+                };
+                return Err(bad(format!(
+                    "{why}; if that key is lost, -allow-data-loss restores the snapshot with {lost} unreadable value(s)"
+                )));
+            }
+            warnings.push(format!("{lost} value(s) are unreadable until their seal key is available again; sys/sealwrap/rewrap lists them"));
+            hsm
+        }
+    };
+    candidate.check_format(&hsm).await?;
+    if !options.force {
+        candidate.check_seal(&hsm).await?;
+    }
+    warnings.extend(seal_warning(&hsm, &bundle.config));
+    Ok((hsm, report(candidate, &alone(Vec::new()), warnings)))
+}
+
+/// Names those of several seals that have not opened their part of the snapshot's active key.
+fn seal_warning(hsm: &Hsm, config: &SealConfig) -> Option<String> {
+    let seals = hsm.seals_away(config).join(", ");
+    (!seals.is_empty()).then(|| format!("these seals did not open the snapshot, so the data depends on the others until `fully_wrapped`: {seals}"))
+}
+
+/// The cluster's seal configuration and keyring, and the conditions that they are unchanged.
+async fn current_keys(
+    shared: &Shared,
+    running: &Running,
+) -> Result<(Vec<Op>, SealConfig, Keyring), SnapshotError> {
+    let _turn = running.keys_turn.lock().await;
+    let state = running.raft.state();
+    // Before the keys are read: a change in between fails the conditions.
+    let mut conditions = Vec::new();
+    for name in [SEAL_CONFIG, KEYRING] {
+        let stored = state.get_at(state.restores(), &core_key(name));
+        let stored = stored.map_err(|error| unavailable(chain(&error)))?;
+        conditions.push(Op::Check {
+            key: core_key(name).into(),
+            expect: stored.map_or(Expect::Absent, |(index, _)| Expect::ModIndex(index)),
+        });
+    }
+    let bundle = SealBundle::from_state(&state).map_err(|error| unavailable(chain(&error)))?;
+    let bundle =
+        bundle.ok_or_else(|| unavailable("the keys are missing from storage".to_owned()))?;
+    let keyring = bundle.open(&shared.hsm).await.map_err(|error| {
+        unavailable(format!(
+            "node {} cannot open the cluster's current keys, so nothing was changed: {}",
+            shared.config.storage.node_id,
+            chain(&error)
+        ))
+    })?;
+    Ok((conditions, bundle.config, keyring))
+}
+
+fn request(bundle: &SealBundle, candidate: &Candidate) -> Result<ProofRequest, SnapshotError> {
+    Ok(ProofRequest {
+        bundle: serde_json::to_string(bundle).map_err(|error| unavailable(chain(&error)))?,
+        needs: candidate.wrappings(),
+    })
+}
+
+/// Vault's clients recognize a snapshot of another cluster by these words.
+fn mention_other_seal(
+    shared: &Shared,
+    candidate: &Candidate,
+    force: bool,
+    refusal: SnapshotError,
+) -> SnapshotError {
+    let mut parts = candidate.bundle.config.active_parts();
+    let is_foreign = !parts.any(|part| shared.hsm.has_on_record(part));
+    if force || !is_foreign || !matches!(refusal, SnapshotError::BadSnapshot(_)) {
+        return refusal;
+    }
+    bad(format!(
+        "could not verify hash file: the snapshot may be protected by another seal key; {refusal}"
+    ))
+}
+
+/// Whether each part of the cluster's active key opens every value of the snapshot.
+fn needs_only_active_key(candidate: &Candidate, current: &SealConfig) -> bool {
+    let config = &candidate.bundle.config;
+    config.active() == current.active()
+        && candidate.wrappings().iter().all(|wrapping| {
+            let keys = wrapping.keys(config);
+            config.active_parts().all(|part| keys.contains(&part))
+        })
+}
+
+fn key_warning(restored: &SealConfig, current: &SealConfig) -> Option<String> {
+    let is_by_hand = restored
+        .active()
+        .is_some_and(|key| key.seals() == ["shamir/shamir"]);
+    let warning = if restored.active() == current.active() {
+        return None;
+    } else if is_by_hand {
+        "after the restore, nodes need the unseal keys that were valid when the snapshot was taken"
+    } else {
+        "after the restore, the cluster depends on the snapshot's seal keys again: repeat any later `operator seal rotate`, and check sys/sealwrap/keys before destroying any key"
+    };
+    Some(warning.to_owned())
+}
+
+fn report(candidate: &Candidate, members: &[MemberProof], warnings: Vec<String>) -> SnapshotReport {
+    SnapshotReport {
+        snapshot_id: candidate.whole.meta.id.clone(),
+        keys: candidate.needs.report(),
+        nodes: members.iter().map(MemberProof::report).collect(),
+        point_in_time: candidate.point_in_time.clone(),
+        warnings: [candidate.warnings.clone(), warnings].concat(),
+    }
+}

@@ -1,0 +1,206 @@
+//! Transfers leadership from a node that has lost its seal to a voter that has not.
+//!
+//! A seal counts as lost while its HSM is unreachable, its key has failed a proof, or it does not decrypt the newest keys. A request that
+//! has failed for that reason starts a transfer at once, and waits for it.
+//!
+//! Invariants
+//! - The successor has just passed the checks that this node fails, so leadership does not circle when all nodes have lost their seals.
+//! - While no successor is known to exist, no request waits.
+//! - Members are asked only what release 0.2.0 responds to, and no check logs in to an HSM.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use http::{Request, StatusCode};
+use strongroom_base::errors::chain;
+use strongroom_core::ports::SealFailover;
+use strongroom_raft::Next;
+use strongroom_seal::hsm::{Health, HsmError};
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
+
+use crate::{
+    keys::bundle::SealBundle,
+    rotation::key_report,
+    shared::{Running, Shared},
+};
+
+const POLL: Duration = Duration::from_millis(250);
+/// How long a loss lasts before a transfer starts without a request, since reconnecting may cure it. Also the pause between such attempts.
+const GRACE: Duration = Duration::from_secs(1);
+/// For a node to prove its seal key.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// For one transfer, and for starting another one after it has failed.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest time that a request waits for the outcome.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Returns 200 unless the node is sealed, stopping or damaged, or its seal key has failed its proof.
+const HEALTH: &str = "/v1/sys/health?standbyok=true&drsecondarycode=200&haunhealthycode=200";
+
+/// What requests share with the task.
+pub(crate) struct Failover {
+    is_lost: AtomicBool,
+    /// This leader has lost its seal, and the last attempt has found no successor.
+    is_stranded: AtomicBool,
+    requested: Notify,
+    /// Of the last attempt.
+    outcome: watch::Sender<SealFailover>,
+}
+
+impl Failover {
+    pub(crate) fn new() -> Self {
+        Self {
+            is_lost: AtomicBool::new(false),
+            is_stranded: AtomicBool::new(false),
+            requested: Notify::new(),
+            outcome: watch::Sender::new(SealFailover::Impossible),
+        }
+    }
+
+    /// Whether the seal was lost at the last poll.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.is_lost.load(Ordering::Relaxed)
+    }
+
+    /// Waits for the next attempt to end. Concurrent requests share it.
+    pub(crate) async fn request(&self, deadline: Instant) -> SealFailover {
+        let mut outcome = self.outcome.subscribe();
+        if self.is_stranded.load(Ordering::Relaxed) {
+            return SealFailover::Impossible;
+        }
+        self.requested.notify_one();
+        // The rest of the request's time is for executing it elsewhere.
+        let patience = deadline.saturating_duration_since(Instant::now()) / 2;
+        match timeout(patience.min(REQUEST_TIMEOUT), outcome.changed()).await {
+            Ok(Ok(())) => *outcome.borrow(),
+            Ok(Err(_)) | Err(_) => SealFailover::Impossible,
+        }
+    }
+}
+
+/// Never returns.
+pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+    let state = &running.seal_failover;
+    let mut due = Instant::now() + GRACE;
+    loop {
+        let is_requested = timeout(POLL, state.requested.notified()).await.is_ok();
+        let health = shared.seal_health(&shared.phase.load());
+        let is_lost =
+            !matches!(health, Health::Ok | Health::Locked) || has_wrong_keys(&shared, &running);
+        state.is_lost.store(is_lost, Ordering::Relaxed);
+        if !is_lost || !running.raft.role().is_ready_leader {
+            state.is_stranded.store(false, Ordering::Relaxed);
+            due = Instant::now() + GRACE;
+        }
+        if is_requested || Instant::now() >= due {
+            let outcome = attempt(&shared, &running).await;
+            let is_stranded = outcome == SealFailover::Impossible;
+            state.is_stranded.store(is_stranded, Ordering::Relaxed);
+            state.outcome.send_replace(outcome);
+            due = Instant::now() + GRACE;
+        }
+    }
+}
+
+fn has_wrong_keys(shared: &Shared, running: &Running) -> bool {
+    running.keys_are_old.load(Ordering::Relaxed) || shared.failed_proof().is_some()
+}
+
+async fn attempt(shared: &Shared, running: &Running) -> SealFailover {
+    let leads = || running.raft.role().is_ready_leader;
+    if !leads() {
+        return SealFailover::OtherLeader;
+    }
+    let mut candidates = running.raft.status().members;
+    candidates.retain(|it| it.voter && it.raft_id != running.raft_id && !it.info.leader_ineligible);
+    if candidates.is_empty() {
+        return SealFailover::Impossible;
+    }
+    if seal_works(shared, running).await {
+        return SealFailover::SealWorks;
+    }
+    let until = Instant::now() + TRANSFER_TIMEOUT;
+    loop {
+        let mut checks = FuturesUnordered::new();
+        for member in &candidates {
+            let (id, name) = (member.raft_id, member.info.name.clone());
+            checks.push(async move { can_lead(running, id).await.then_some(name) });
+        }
+        let mut failure = None;
+        // The first to pass is taken, so a member that is down delays nothing.
+        while let Some(checked) = checks.next().await {
+            let Some(name) = checked else { continue };
+            let (next, deadline) = (Next::Named(name), Instant::now() + TRANSFER_TIMEOUT);
+            match running.raft.transfer_leader(next, deadline).await {
+                Ok(()) => {
+                    tracing::info!("this node cannot use its HSM or seal; transferred leadership");
+                    return SealFailover::OtherLeader;
+                }
+                Err(_) if !leads() => return SealFailover::OtherLeader,
+                Err(error) => failure = Some(error),
+            }
+        }
+        match failure {
+            _ if !leads() => return SealFailover::OtherLeader,
+            None => return SealFailover::Impossible,
+            Some(error) if Instant::now() >= until => {
+                tracing::warn!(error = %chain(&error), "this node cannot use its HSM or seal, and transferring leadership failed");
+                return SealFailover::Impossible;
+            }
+            Some(_) => tokio::time::sleep(POLL).await,
+        }
+    }
+}
+
+/// Whether one of this node's seals proves the active key now.
+async fn seal_works(shared: &Shared, running: &Running) -> bool {
+    if has_wrong_keys(shared, running) {
+        return false;
+    }
+    let bundle = running.bundle.load_full();
+    let config = &bundle.config;
+    // Such a key is in memory, and serves requests without its key server.
+    if config.active_parts().any(|part| part.kept.is_some()) {
+        return true;
+    }
+    // A full queue would follow the leadership to the next node.
+    let proof = timeout(PROBE_TIMEOUT, shared.hsm.try_any_seal(config)).await;
+    matches!(proof, Ok(Ok(()) | Err(HsmError::Overloaded)))
+}
+
+/// Whether the member is healthy, and one of its seals proves the active key now.
+async fn can_lead(running: &Running, member: u64) -> bool {
+    let deadline = Instant::now() + PROBE_TIMEOUT;
+    let keys_are_old = running.keys_are_old.load(Ordering::Relaxed);
+    let Ok(Some(newest)) = SealBundle::from_state(&running.raft.state()) else {
+        return false;
+    };
+    // A member may lag a moment behind a rotation, which matters only if that is what this node fails at.
+    let min_index = if keys_are_old { newest.index } else { 0 };
+    let Ok(request) = Request::get(HEALTH).body(Bytes::new()) else {
+        return false;
+    };
+    let health = running.forwarder.ask_member(member, request, deadline);
+    if !health.await.is_ok_and(|it| it.status() == StatusCode::OK) {
+        return false;
+    }
+    let mut proofs = FuturesUnordered::new();
+    for part in newest.config.active_parts() {
+        proofs.push(key_report::prove_on(running, member, part, deadline));
+    }
+    while let Some(proved) = proofs.next().await {
+        if proved.is_some_and(|index| index >= min_index) {
+            return true;
+        }
+    }
+    false
+}

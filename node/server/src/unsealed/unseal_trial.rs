@@ -1,0 +1,183 @@
+//! Whether this node could unseal itself again now, if it had to.
+//!
+//! A node that serves needs its HSM for little, so an outage can go unnoticed until the node is started anew and stays sealed. So
+//! every node has the HSM open the cluster's wrapped keys from time to time, as at a start, and says how that went. Of several seals each is tried.
+//!
+//! A seal that responds and does not decrypt the keys has failed a proof: the node stops wrapping values until a trial passes.
+//!
+//! Not covered: the login. While a session holds, the PIN is not tried again.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use strongroom_base::{clock, errors::chain};
+use strongroom_core::ports::{SealTrial, UnsealTrial};
+use strongroom_seal::hsm::{Health, HsmError};
+
+use crate::{
+    keys::bundle::{OpenKeyringError, SealBundle},
+    process::jittered,
+    shared::{Running, Shared},
+};
+
+/// Between two trials while all is well: three calls of the HSM.
+const CALM: Duration = Duration::from_secs(60);
+/// The same at first, and after one that has failed.
+const SOON: Duration = Duration::from_secs(5);
+
+/// Why a node could not unseal itself.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    /// The seal responds, and does not decrypt the keys.
+    #[error("{0}")]
+    FailedProof(String),
+    /// An outage, or an HSM that refuses all calls by itself.
+    #[error("{0}")]
+    Inconclusive(String),
+}
+
+/// Opens the keys of seals that were away, as soon as they are back. Never returns.
+pub(crate) async fn mend(shared: Arc<Shared>) {
+    loop {
+        tokio::time::sleep(jittered(SOON)).await;
+        shared.hsm.mend().await;
+    }
+}
+
+/// Tries again and again. Never returns.
+pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+    // Where operators unseal the nodes, none could do it by itself.
+    if shared.config.seal.is_opened_by_hand() || shared.config.break_glass {
+        return std::future::pending().await;
+    }
+    // When all was well last, and with the keys of which log index.
+    let mut well: Option<(Instant, u64)> = None;
+    let mut reinitialized: Option<Instant> = None;
+    loop {
+        tokio::time::sleep(jittered(SOON)).await;
+        let bundle = running.bundle.load_full();
+        let is_calm = well.is_some_and(|(at, index)| at.elapsed() < CALM && index == bundle.index);
+        // A restore or a rotation has replaced the keys.
+        let is_disturbed =
+            || running.served().is_none() || running.bundle.load().index != bundle.index;
+        let is_suspect =
+            !shared.hsm.seals_away(&bundle.config).is_empty() || shared.failed_proof().is_some();
+        if is_disturbed() || (is_calm && !is_suspect) {
+            continue;
+        }
+        let known = running.unseal_trial.load_full();
+        let outcome = try_keys(&shared, &bundle).await;
+        let why = outcome.as_ref().err().map(ToString::to_string);
+        let tried = try_all(&shared, &bundle, why, known.as_deref()).await;
+        if is_disturbed() {
+            continue;
+        }
+        tell(&tried, known.is_none());
+        let is_well = tried.why.is_none() && tried.seals.iter().all(|seal| seal.why.is_none());
+        well = is_well.then(|| (Instant::now(), bundle.index));
+        running.unseal_trial.store(Some(Arc::new(tried)));
+        match outcome {
+            Ok(()) => shared.hsm.set_failed_trial(&bundle.config, None),
+            Err(Obstacle::Inconclusive(_)) => {}
+            Err(Obstacle::FailedProof(why)) => {
+                shared.hsm.set_failed_trial(&bundle.config, Some(why));
+            }
+        }
+        // A connection that the HSM's supervisor has given up is being remade already. Each time costs a login.
+        let is_connected = shared.hsm.health_for(Some(&bundle.config)) == Health::Ok;
+        let is_due = reinitialized.is_none_or(|at| at.elapsed() >= CALM);
+        if is_connected && is_due && shared.failed_proof().is_some() {
+            reinitialized = Some(Instant::now());
+            shared.hsm.reinitialize().await;
+        }
+    }
+}
+
+/// Why this node could not unseal itself now; `None`: it could.
+pub(crate) async fn obstacle(shared: &Shared, bundle: &SealBundle) -> Option<String> {
+    let outcome = try_keys(shared, bundle).await;
+    outcome.err().map(|obstacle| obstacle.to_string())
+}
+
+async fn try_keys(shared: &Shared, bundle: &SealBundle) -> Result<(), Obstacle> {
+    let (hsm, config) = (&shared.hsm, &bundle.config);
+    if hsm.has_break_glass_key(config) {
+        return Err(Obstacle::Inconclusive("break_glass is set".to_owned()));
+    }
+    if let Err(error) = hsm.try_any_seal(config).await {
+        let has_hsm = config.active_parts().any(|part| part.kept.is_none());
+        return Err(
+            if matches!(error, HsmError::Misconfigured { .. }) && !has_hsm {
+                Obstacle::FailedProof(chain(&error))
+            } else {
+                Obstacle::Inconclusive(chain(&error))
+            },
+        );
+    }
+    bundle.try_open(hsm).await.map_err(|error| match &error {
+        OpenKeyringError::Hsm(cause) if *cause != HsmError::Rejected => {
+            Obstacle::Inconclusive(chain(&error))
+        }
+        OpenKeyringError::Hsm(_) | OpenKeyringError::Keyring(_) | OpenKeyringError::Damaged(_) => {
+            Obstacle::FailedProof(format!(
+                "decrypting the root key and the keyring: {}",
+                chain(&error)
+            ))
+        }
+    })
+}
+
+async fn try_all(
+    shared: &Shared,
+    bundle: &SealBundle,
+    why: Option<String>,
+    known: Option<&UnsealTrial>,
+) -> UnsealTrial {
+    let each = if bundle.config.active_parts().count() > 1 {
+        shared.hsm.try_seals(&bundle.config).await
+    } else {
+        Vec::new()
+    };
+    let now_ms = clock::now_ms();
+    let seals = each.into_iter().map(|(name, outcome)| {
+        let mut before = known.into_iter().flat_map(|known| &known.seals);
+        let same = before.find(|seal| seal.name == name && seal.why.is_none() == outcome.is_ok());
+        SealTrial {
+            name: name.to_owned(),
+            why: outcome.err().map(|error| chain(&error)),
+            since_ms: same.map_or(now_ms, |same| same.since_ms),
+        }
+    });
+    let same = known.filter(|known| known.why.is_none() == why.is_none());
+    UnsealTrial {
+        why,
+        since_ms: same.map_or(now_ms, |same| same.since_ms),
+        tried_ms: now_ms,
+        seals: seals.collect(),
+    }
+}
+
+/// Logs what has changed.
+fn tell(tried: &UnsealTrial, is_first: bool) {
+    if tried.since_ms == tried.tried_ms {
+        match &tried.why {
+            Some(why) => tracing::error!(
+                "the HSM cannot decrypt the keys: this node is serving requests, but would stay sealed after a restart: {why}"
+            ),
+            None if is_first => {}
+            None => tracing::info!("this node can auto-unseal again"),
+        }
+    }
+    for seal in tried
+        .seals
+        .iter()
+        .filter(|seal| seal.since_ms == tried.tried_ms)
+    {
+        match &seal.why {
+            Some(why) => tracing::warn!(seal = seal.name, "a seal is unavailable: {why}"),
+            None => tracing::info!(seal = seal.name, "a seal is available"),
+        }
+    }
+}

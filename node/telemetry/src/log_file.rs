@@ -1,0 +1,291 @@
+//! Copies the server's log to a file, and rotates that by age and size.
+//!
+//! Invariants
+//! - A file that cannot be written never stops the node: standard error has every line, and the file is tried again.
+//! - No line is split between two files, and only files named like its own rotated ones are deleted.
+//!
+//! Source: Vault's `log_file`, whose file names and mode it has.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+    sync::{Mutex, OnceLock, PoisonError},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use strongroom_base::clock;
+
+/// In a directory. Vault's, so that what collects its log finds ours.
+const DEFAULT_NAME: &str = "vault.log";
+/// After a failure to open or rotate the file.
+const RETRY_MS: u64 = 10_000;
+/// Of the time in a rotated file's name: nanoseconds since the Unix epoch.
+const STAMP_DIGITS: usize = 19;
+
+static LOG_FILE: OnceLock<Mutex<LogFile>> = OnceLock::new();
+
+/// `log_file` and `log_rotate_*`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogFileOptions {
+    /// A file or a directory; `None`: no log file.
+    pub path: Option<PathBuf>,
+    /// Zero: no limit.
+    pub max_age: Duration,
+    /// Zero: no limit.
+    pub max_bytes: u64,
+    /// Rotated files to keep. Zero: all; negative: none.
+    pub max_files: i64,
+}
+
+/// Makes [`Output`] write to the configured file, if there is one.
+pub fn configure(options: &LogFileOptions) {
+    if let Some(path) = &options.path {
+        LOG_FILE.get_or_init(|| Mutex::new(LogFile::new(path, options.clone())));
+    }
+}
+
+pub fn is_configured() -> bool {
+    LOG_FILE.get().is_some()
+}
+
+/// Opens the file now, and logs a failure: at the start, and after another program has rotated it.
+pub fn reopen() {
+    let Some(file) = LOG_FILE.get() else { return };
+    let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
+    let (path, opened) = (file.path.clone(), file.reopen(clock::now_ms()));
+    file.is_failing = opened.is_err();
+    // The log line needs the lock.
+    drop(file);
+    if let Err(error) = opened {
+        tracing::error!(%error, path = %path.display(), "log_file cannot be opened; the log goes to standard error only");
+    }
+}
+
+/// Standard error and the log file. Each `write` is one whole line.
+pub struct Output;
+
+impl Write for Output {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        if let Some(file) = LOG_FILE.get() {
+            let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
+            let written = file.append(line, clock::now_ms());
+            let was_failing = std::mem::replace(&mut file.is_failing, written.is_err());
+            if let (Err(error), false) = (written, was_failing) {
+                // Not by `tracing`, which is writing this very line.
+                let path = file.path.display();
+                let _ = writeln!(
+                    io::stderr(),
+                    "log_file {path} cannot be written or rotated: {error}"
+                );
+            }
+        }
+        io::stderr().write_all(line).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+struct LogFile {
+    path: PathBuf,
+    options: LogFileOptions,
+    file: Option<File>,
+    bytes: u64,
+    created_ms: u64,
+    /// Not opened or rotated before this time.
+    retry_at_ms: u64,
+    /// The failure has been reported.
+    is_failing: bool,
+}
+
+impl LogFile {
+    fn new(path: &Path, options: LogFileOptions) -> Self {
+        let is_directory = path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
+        Self {
+            path: if is_directory {
+                path.join(DEFAULT_NAME)
+            } else {
+                path.to_owned()
+            },
+            options,
+            file: None,
+            bytes: 0,
+            created_ms: 0,
+            retry_at_ms: 0,
+            is_failing: false,
+        }
+    }
+
+    fn append(&mut self, line: &[u8], now_ms: u64) -> io::Result<()> {
+        let prepared = self.prepare(now_ms);
+        if prepared.is_err() {
+            self.retry_at_ms = now_ms.saturating_add(RETRY_MS);
+        }
+        // Also to a file that could not be rotated.
+        let Some(file) = &mut self.file else {
+            return prepared.and(Err(io::ErrorKind::NotFound.into()));
+        };
+        file.write_all(line)?;
+        self.bytes = self.bytes.saturating_add(line.len() as u64);
+        prepared
+    }
+
+    /// Opens and rotates the file, as far as that is due.
+    fn prepare(&mut self, now_ms: u64) -> io::Result<()> {
+        if now_ms < self.retry_at_ms {
+            return Ok(());
+        }
+        if self.file.is_none() {
+            self.reopen(now_ms)?;
+        }
+        let LogFileOptions {
+            max_age, max_bytes, ..
+        } = self.options;
+        let age = Duration::from_millis(now_ms.saturating_sub(self.created_ms));
+        let is_old = !max_age.is_zero() && age >= max_age;
+        let is_full = max_bytes > 0 && self.bytes >= max_bytes;
+        if self.bytes > 0 && (is_old || is_full) {
+            self.rotate(now_ms)?;
+        }
+        Ok(())
+    }
+
+    fn reopen(&mut self, now_ms: u64) -> io::Result<()> {
+        let mut options = File::options();
+        let file = options
+            .append(true)
+            .create(true)
+            .mode(0o640)
+            .open(&self.path)?;
+        let metadata = file.metadata()?;
+        // A restart does not make a file younger.
+        let created = metadata.created().ok().filter(|_| metadata.len() > 0);
+        let created = created.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let created_ms = created.and_then(|time| u64::try_from(time.as_millis()).ok());
+        self.created_ms = created_ms.unwrap_or(now_ms);
+        self.bytes = metadata.len();
+        self.file = Some(file);
+        Ok(())
+    }
+
+    fn rotate(&mut self, now_ms: u64) -> io::Result<()> {
+        match fs::symlink_metadata(&self.path) {
+            Ok(metadata) if metadata.is_file() => {}
+            // Such as /dev/stdout, which must keep its name.
+            Ok(_) => {
+                (self.bytes, self.created_ms) = (0, now_ms);
+                return Ok(());
+            }
+            // Another program has moved it.
+            Err(_) => return self.reopen(now_ms),
+        }
+        let mut stamps = self.rotated()?;
+        let after_last = stamps.last().map_or(0, |last| last.saturating_add(1));
+        let stamp = now_ms.saturating_mul(1_000_000).max(after_last);
+        fs::rename(&self.path, self.rotated_path(stamp))?;
+        stamps.push(stamp);
+        self.file = None;
+        self.reopen(now_ms)?;
+        let kept = match self.options.max_files {
+            0 => usize::MAX,
+            count => usize::try_from(count).unwrap_or(0),
+        };
+        let mut expired = stamps.iter().rev().skip(kept);
+        expired.try_for_each(|stamp| fs::remove_file(self.rotated_path(*stamp)))
+    }
+
+    /// `vault.log` becomes `vault-STAMP.log`.
+    fn rotated_path(&self, stamp: u64) -> PathBuf {
+        let mut name = self.path.file_stem().unwrap_or_default().to_owned();
+        name.push(format!("-{stamp:0STAMP_DIGITS$}."));
+        name.push(self.path.extension().unwrap_or("log".as_ref()));
+        self.path.with_file_name(name)
+    }
+
+    /// The stamps of the rotated files, oldest first.
+    fn rotated(&self) -> io::Result<Vec<u64>> {
+        let mut stamps = Vec::new();
+        for entry in fs::read_dir(self.path.with_file_name("."))? {
+            let name = entry?.file_name();
+            let stem = Path::new(&name).file_stem().and_then(|stem| stem.to_str());
+            let stamp = stem.and_then(|stem| stem.rsplit_once('-')?.1.parse().ok());
+            stamps
+                .extend(stamp.filter(|stamp| self.rotated_path(*stamp).file_name() == Some(&name)));
+        }
+        stamps.sort_unstable();
+        Ok(stamps)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: u64 = 1_800_000_000_000;
+
+    fn log_file(path: &Path, max_bytes: u64, max_files: i64) -> LogFile {
+        let options = LogFileOptions {
+            path: None,
+            max_age: Duration::from_secs(60),
+            max_bytes,
+            max_files,
+        };
+        LogFile::new(path, options)
+    }
+
+    /// Of the files in `dir`, in order of their names.
+    fn contents(dir: &Path) -> Vec<String> {
+        let mut paths: Vec<_> = fs::read_dir(dir)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+            .collect();
+        paths.sort();
+        paths
+            .iter()
+            .map(|path| fs::read_to_string(path).unwrap())
+            .collect()
+    }
+
+    #[test]
+    fn full_files_are_rotated_and_only_the_oldest_of_them_deleted() {
+        for (max_files, want) in [
+            (0, &["ab", "cd", "ef", "audit", "g"][..]),
+            (2, &["cd", "ef", "audit", "g"]),
+            (-1, &["audit", "g"]),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            fs::write(dir.path().join("vault-2024.log"), "audit").unwrap();
+            let mut file = log_file(dir.path(), 2, max_files);
+            for line in b"abcdefg" {
+                file.append(&[*line], NOW).unwrap();
+            }
+            assert_eq!(contents(dir.path()), want, "{max_files}");
+            assert!(dir.path().join("vault.log").exists());
+        }
+    }
+
+    #[test]
+    fn an_old_file_is_rotated() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut file = log_file(&dir.path().join("server"), 0, 0);
+        for (line, after_ms) in [(b"a", 0), (b"b", 59_999), (b"c", 60_000), (b"d", 60_001)] {
+            file.append(line, NOW + after_ms).unwrap();
+        }
+        assert_eq!(contents(dir.path()), ["cd", "ab"]);
+        assert!(dir.path().join("server-1800000060000000000.log").exists());
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_opened_is_tried_again() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("later/");
+        let mut file = log_file(&dir, 0, 0);
+        assert!(file.append(b"a", NOW).is_err());
+        fs::create_dir(&dir).unwrap();
+        file.append(b"b", NOW + RETRY_MS).unwrap();
+        assert_eq!(contents(&dir), ["b"]);
+    }
+}
