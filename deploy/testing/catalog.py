@@ -6,6 +6,7 @@ Hyphens in the name become underscores.
 
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Literal
 
 
 @dataclass(frozen=True)
@@ -15,10 +16,11 @@ class Stage:
     description: str
     # Must have passed before this one starts, and is selected with it.
     after: tuple[str, ...] = ()
-    # Not in the default tier.
-    full: bool = False
+    tier: Literal["default", "integration", "full"] = "default"
     # Uses every core or is disturbed by load, so no other stage runs beside it.
     alone: bool = False
+    # Only compiles, so later stages may install their tools meanwhile. That saves time only at the start of the catalog.
+    compiles: bool = False
     # A run without it proves nothing, so it fails where others are skipped.
     required: bool = False
     timeout_seconds: float = 2 * 3600
@@ -28,52 +30,61 @@ LINTS, RUST, CLIENTS, FAULTS, DEPLOYMENT = (
     Path(__file__).resolve().parent / "stages" / f"{name}.sh" for name in ("lints", "rust", "clients", "faults", "deployment")
 )
 BUILD = ("build",)
+ONE_BASELINE = ("build", "baseline")
 BOTH_BASELINES = ("build", "baseline", "baseline-full")
 
 STAGES = (
+    Stage("clippy", LINTS, "Clippy on every target", alone=True, compiles=True),
+    # Before `build`, which then recompiles any dependency that a baseline has built with other settings.
+    Stage("baseline", FAULTS, "builds the previous release, once; needs the git history", tier="integration", alone=True, compiles=True),
+    Stage("baseline-full", FAULTS, "builds the first release, once; needs the git history", tier="full", alone=True, compiles=True),
+    Stage("build", RUST, "the server, the test programs and the Rust tests", alone=True, compiles=True, required=True),
+    Stage("simulation-short", FAULTS, "a few schedules of the deterministic simulation of Raft"),
+    Stage("runner", LINTS, "tests of deploy/test itself"),
     Stage("format", LINTS, "rustfmt"),
     Stage("shell", LINTS, "ShellCheck on every shell script"),
     Stage("python", LINTS, "ruff and mypy on Python files that ruff.toml does not exempt"),
+    Stage("workflows", LINTS, "actionlint on .github/workflows; needs conda-forge or actionlint on PATH"),
     Stage("dependencies", LINTS, "bans, licences and sources of crates"),
     Stage("advisories", LINTS, "known vulnerabilities of crates; needs the RustSec database"),
     Stage("site", LINTS, "docs/ as a site, with its links checked"),
-    Stage("runner", LINTS, "tests of deploy/test itself"),
-    Stage("clippy", LINTS, "Clippy on every target", alone=True),
-    Stage("rustdoc", LINTS, "rustdoc without warnings", full=True, alone=True),
-    Stage("build", RUST, "the server, the test programs and the Rust tests", alone=True, required=True),
-    Stage("tests", RUST, "Rust tests, with real clusters, HSMs and databases", BUILD, alone=True, required=True),
-    Stage("root-tests", RUST, "Rust tests that cut networks and mount disks; needs root", BUILD, alone=True),
-    Stage("console", CLIENTS, "the console in Chromium, against three nodes behind HAProxy", BUILD),
-    Stage("docs", CLIENTS, 'the commands in docs/; needs root; PAGES="ssh pki" selects pages', BUILD),
-    Stage("hvac", CLIENTS, "the integration tests of the Python client", BUILD),
-    Stage("peers", CLIENTS, "the server with slapd, moto and OpenBao", BUILD),
-    Stage("acme", CLIENTS, "certificates by http-01, dns-01 and tls-alpn-01; needs root", BUILD),
-    # Alone, because it adds network interfaces, and Chromium then aborts its requests (ERR_NETWORK_CHANGED).
-    Stage("faults", FAULTS, "every workload under kills, pauses, partitions and power loss", BUILD, alone=True),
-    Stage("operator", FAULTS, "one short random sequence of operator procedures, kills and bit flips", BUILD),
-    Stage("dr", FAULTS, "two sites under faults: switchovers, promotions and point-in-time restores; needs root", BUILD, alone=True),
     Stage("unit", DEPLOYMENT, "the systemd unit", BUILD),
     Stage("haproxy", DEPLOYMENT, "the HAProxy configurations"),
     Stage("samples", DEPLOYMENT, "the sample configurations", BUILD),
     Stage("alerts", DEPLOYMENT, "the Prometheus alert rules"),
-    Stage("baseline", FAULTS, "builds the previous release, once; needs the git history", alone=True),
-    Stage("upgrade", FAULTS, "a short rolling upgrade from the previous release, with a backup and a DR secondary", ("build", "baseline"), alone=True),
-    Stage("baseline-full", FAULTS, "builds the first release, once; needs the git history", full=True, alone=True),
-    Stage("upgrade-full", FAULTS, "upgrades from both releases, also by replacement, and with either DR site first", BOTH_BASELINES, full=True, alone=True),
-    Stage("faults-full", FAULTS, "every workload under twelve kinds of fault; needs root", BUILD, full=True, alone=True),
-    Stage("planted", FAULTS, "bugs that the checkers must find; needs root", BUILD, full=True, alone=True),
-    Stage("operator-full", FAULTS, "more such sequences, and the workload must fail with each safeguard off", BUILD, full=True, alone=True),
-    Stage("dr-full", FAULTS, "more seeds, with the faults in both directions of replication; needs root", BUILD, full=True, alone=True),
-    Stage("slow-tests", RUST, "ignored Rust tests, such as a crash at every step of a seal change", BUILD, full=True, alone=True),
-    Stage("fips", RUST, "the FIPS build: Clippy, known answers, and clusters shared with the default build", BUILD, full=True, alone=True),
-    Stage("oracle", RUST, "generated access-control cases against real Vault; needs conda-forge", BUILD, full=True),
-    Stage("clients", CLIENTS, "Terraform and Vault's agent, proxy and CLI against three nodes; needs conda-forge", BUILD, full=True),
-    Stage("buckets", CLIENTS, "snapshots in SeaweedFS, an S3 server that checks signatures; needs conda-forge", BUILD, full=True),
-    Stage("simulation", FAULTS, "the deterministic simulation of Raft, and Clippy on it", full=True, alone=True),
-    Stage("modules", CLIENTS, "the PKCS#11 modules of p11-kit and NSS; needs root", BUILD, full=True),
-    Stage("helm", DEPLOYMENT, "the Helm chart", BUILD, full=True),
-    Stage("kubelet", DEPLOYMENT, "the Helm chart and the image on a real kubelet; needs root and conda-forge", BUILD, full=True, alone=True),
-    Stage("ansible", DEPLOYMENT, "the Ansible playbooks, on three local nodes", BUILD, full=True),
-    Stage("packages", DEPLOYMENT, "builds a release and installs its packages; needs root", BUILD, full=True, alone=True),
-    Stage("image", DEPLOYMENT, "runs the container image; needs root", ("packages",), full=True, alone=True),
+    Stage("rustdoc", LINTS, "rustdoc without warnings", tier="full", alone=True),
+    Stage("public-paths", LINTS, "the public paths of earlier releases still resolve; needs the git history", tier="full", alone=True),
+    Stage("quick-tests", RUST, "Rust tests that start no cluster, and one cluster test for each area", BUILD, alone=True, required=True),
+    Stage("cluster-tests", RUST, "the other Rust tests, all with real clusters", BUILD, tier="integration", alone=True, required=True),
+    Stage("root-tests", RUST, "Rust tests that cut networks and mount disks; needs root", BUILD, tier="integration", alone=True),
+    Stage("console", CLIENTS, "the console in Chromium, against three nodes behind HAProxy", BUILD, tier="integration"),
+    Stage("docs", CLIENTS, 'the commands in docs/; needs root; PAGES="ssh pki" selects pages', BUILD, tier="integration"),
+    Stage("hvac", CLIENTS, "the integration tests of the Python client", BUILD, tier="integration"),
+    Stage("peers", CLIENTS, "the server with slapd, moto and OpenBao", BUILD, tier="integration"),
+    Stage("acme", CLIENTS, "certificates by http-01, dns-01 and tls-alpn-01; needs root", BUILD, tier="integration"),
+    # Alone, because it adds network interfaces, and Chromium then aborts its requests (ERR_NETWORK_CHANGED).
+    Stage("faults", FAULTS, "every workload under kills, pauses, partitions and power loss", BUILD, tier="integration", alone=True),
+    Stage("operator", FAULTS, "one short random sequence of operator procedures, kills and bit flips", BUILD, tier="integration"),
+    Stage("dr", FAULTS, "switchovers, promotions and point-in-time restores under faults; needs root", BUILD, tier="integration", alone=True),
+    Stage("upgrade", FAULTS, "a short upgrade from the previous release, with a backup and a DR secondary", ONE_BASELINE, tier="integration", alone=True),
+    Stage("upgrade-full", FAULTS, "upgrades from both releases, by replacement too, and either DR site first", BOTH_BASELINES, tier="full", alone=True),
+    Stage("faults-full", FAULTS, "every workload under twelve kinds of fault; needs root", BUILD, tier="full", alone=True),
+    Stage("planted", FAULTS, "bugs that the checkers must find; needs root", BUILD, tier="full", alone=True),
+    Stage("operator-full", FAULTS, "more such sequences, and the workload must fail with each safeguard off", BUILD, tier="full", alone=True),
+    Stage("dr-full", FAULTS, "more seeds, with the faults in both directions of replication; needs root", BUILD, tier="full", alone=True),
+    Stage("slow-tests", RUST, "ignored Rust tests, such as a crash at every step of a seal change", BUILD, tier="full", alone=True),
+    Stage("fips", RUST, "the FIPS build: Clippy, known answers, and clusters shared with the default build", BUILD, tier="full", alone=True),
+    Stage("oracle", RUST, "generated access-control cases against real Vault; needs conda-forge", BUILD, tier="full"),
+    Stage("clients", CLIENTS, "Terraform and Vault's agent, proxy and CLI against three nodes; needs conda-forge", BUILD, tier="full"),
+    Stage("buckets", CLIENTS, "snapshots in SeaweedFS, an S3 server that checks signatures; needs conda-forge", BUILD, tier="full"),
+    Stage("simulation", FAULTS, "the deterministic simulation of Raft, and Clippy on it", tier="full", alone=True),
+    Stage("modules", CLIENTS, "the PKCS#11 modules of p11-kit and NSS; needs root", BUILD, tier="full"),
+    Stage("helm", DEPLOYMENT, "the Helm chart", BUILD, tier="full"),
+    Stage("kubelet", DEPLOYMENT, "the Helm chart and the image on a real kubelet; needs root and conda-forge", BUILD, tier="full", alone=True),
+    Stage("ansible", DEPLOYMENT, "the Ansible playbooks, on three local nodes", BUILD, tier="full"),
+    Stage("packages", DEPLOYMENT, "builds a release and installs its packages; needs root", BUILD, tier="full", alone=True),
+    Stage("image", DEPLOYMENT, "runs the container image; needs root", ("packages",), tier="full", alone=True),
 )
+
+# Names that select several stages.
+GROUPS = {"tests": ("quick-tests", "cluster-tests")}

@@ -6,26 +6,29 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import report
-from catalog import STAGES, Stage
+import skip_policy
+from catalog import GROUPS, STAGES, Stage
 from scheduler import Scheduler
 
 KEPT_RUNS = 10
 HELP = """\
-Runs the default tier, or the named stages with their prerequisites, and installs what they need.
+Runs a tier, or the named stages with their prerequisites, and installs what they need.
 It continues after a failed stage. A stage that cannot run here is reported as skipped, with the reason.
 Exit code: 0 if nothing failed, 1 if something failed, 2 for wrong usage, 130 if interrupted."""
 
 
-def listing(stages: Sequence[Stage]) -> str:
-    return "\n".join(f"  {stage.name:14}{'full' if stage.full else 'default':9}{stage.description}" for stage in stages)
+def listing(stages: Sequence[Stage], groups: Mapping[str, Sequence[str]]) -> str:
+    rows = [(stage.name, str(stage.tier), stage.description) for stage in stages]
+    rows += [(name, "", " and ".join(members)) for name, members in groups.items()]
+    return "\n".join(f"  {name:18}{tier:13}{description}" for name, tier, description in rows)
 
 
-def select(stages: Sequence[Stage], names: Sequence[str], full: bool, build: bool) -> list[Stage]:
-    selected = set(names) or {stage.name for stage in stages if full or not stage.full}
+def select(stages: Sequence[Stage], names: Sequence[str], tier: str, build: bool) -> list[Stage]:
+    selected = set(names) or {stage.name for stage in stages if tier in ("full", stage.tier)}
     # Prerequisites come earlier in the catalog.
     for stage in reversed(stages):
         if stage.name in selected:
@@ -43,23 +46,28 @@ def create_log_directory(named: Path | None) -> Path:
     return Path(tempfile.mkdtemp(prefix=time.strftime("%Y%m%d-%H%M%S-", time.gmtime()), dir=parent)).resolve()
 
 
-def main(stages: Sequence[Stage]) -> int:
+def main(stages: Sequence[Stage], groups: Mapping[str, Sequence[str]]) -> int:
     parser = argparse.ArgumentParser(
-        "deploy/test", description=HELP, epilog=f"stages:\n{listing(stages)}", formatter_class=argparse.RawDescriptionHelpFormatter
+        "deploy/test", description=HELP, epilog=f"stages:\n{listing(stages, groups)}", formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("names", nargs="*", metavar="STAGE", help="run only these stages")
-    parser.add_argument("--full", action="store_true", help="select both tiers unless stages are named; a flaky test fails the run")
+    tiers = parser.add_mutually_exclusive_group()
+    tiers.add_argument("--integration", action="store_true", help="select the integration tier instead of the default one, unless stages are named")
+    tiers.add_argument("--full", action="store_true", help="select all three tiers unless stages are named; a flaky test fails the run")
+    parser.add_argument("--no-skip", action="store_true", help="a skipped stage or test fails the run")
     parser.add_argument("--list", action="store_true", help="list the stages")
     parser.add_argument("--no-build", action="store_true", help="leave out the stage `build` and use the programs that are built already")
     parser.add_argument("--logs", type=Path, metavar="DIR", help="where to keep logs (default: test-logs in the cache)")
     options = parser.parse_intermixed_args()
-    known = [stage.name for stage in stages]
+    known = [*(stage.name for stage in stages), *groups]
     if unknown := [name for name in options.names if name not in known]:
         parser.error(f"unknown stage: {', '.join(unknown)}. The stages are: {', '.join(known)}")
     if options.list:
-        print(listing(stages))
+        print(listing(stages, groups))
         return 0
-    selected = select(stages, options.names, options.full, not options.no_build)
+    names = [member for name in options.names for member in groups.get(name, [name])]
+    tier = "full" if options.full else "integration" if options.integration else "default"
+    selected = select(stages, names, tier, not options.no_build)
     if not selected:
         parser.error("--no-build leaves no stage to run")
     try:
@@ -70,9 +78,12 @@ def main(stages: Sequence[Stage]) -> int:
     began = time.monotonic()
     scheduler = Scheduler(selected, logs, flaky_fails=options.full)
     results = scheduler.run()
-    notes = [f"Took {report.duration(time.monotonic() - began)}. Logs: {logs}"]
-    if not options.names and not options.full:
-        notes.append(f"Only with --full: {', '.join(stage.name for stage in stages if stage.full)}")
+    if options.no_skip and not scheduler.interrupted:
+        for result in results:
+            skip_policy.forbid_skips(result)
+    notes = [*report.slowest(results, logs), f"Took {report.duration(time.monotonic() - began)}. Logs: {logs}"]
+    if not names and not options.full:
+        notes.append(f"This was the {tier} tier. --list shows the stages of the other two.")
     summary = report.summary(results, notes)
     (logs / "summary.txt").write_text(summary + "\n")
     report.say(f"\n{summary}")
@@ -80,4 +91,4 @@ def main(stages: Sequence[Stage]) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(STAGES))
+    sys.exit(main(STAGES, GROUPS))

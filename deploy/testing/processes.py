@@ -47,6 +47,16 @@ def sudo(*command: str) -> bool:
     return subprocess.run(["sudo", "-n", *command], stdin=subprocess.DEVNULL, capture_output=True, check=False).returncode == 0
 
 
+def cores() -> int:
+    """The cores that this process may use, which in a container are no more than its CPU quota."""
+    count = len(os.sched_getaffinity(0))
+    # The quota is "max" where there is none.
+    with suppress(OSError, ValueError):
+        quota, period = map(int, Path("/sys/fs/cgroup/cpu.max").read_text().split())
+        count = min(count, max(1, quota // period))
+    return count
+
+
 def adopt_orphans() -> None:
     if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0))):
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER) failed")

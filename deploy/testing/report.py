@@ -13,10 +13,13 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
+from xml.etree import ElementTree
 
 Status = Literal["passed", "flaky", "skipped", "FAILED"]
 COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 LISTED_TESTS = 20
+SLOWEST_STAGES = 5
+SLOWEST_TESTS = 15
 
 
 @dataclass
@@ -66,10 +69,26 @@ def duration(seconds: float) -> str:
     return "{}:{:02}".format(*divmod(round(seconds), 60))
 
 
-def summary(results: Sequence[Result], notes: Sequence[str]) -> str:
-    lines = [f"{'STAGE':14}{'RESULT':8}{'SETUP':>7}{'RUN':>7}"]
+def slowest(results: Sequence[Result], logs: Path) -> list[str]:
+    """The stages and the tests that ran longest. A retried test appears with its first attempt."""
+    stages = [(result.run_seconds, result.name) for result in results if result.run_seconds]
+    tests = []
     for result in results:
-        lines.append(f"{result.name:14}{result.status:8}{duration(result.setup_seconds):>7}{duration(result.run_seconds):>7}  {result.remark}".rstrip())
+        # Not every stage writes a JUnit file, and one that was killed may have left a part of it.
+        with suppress(FileNotFoundError, ElementTree.ParseError):
+            for case in ElementTree.parse(logs / f"{result.name}.xml").iter("testcase"):
+                tests.append((float(case.get("time", 0)), f"{result.name}: {case.get('classname')} {case.get('name')}"))
+    lines = []
+    for title, times, count in (("Slowest stages", stages, SLOWEST_STAGES), ("Slowest tests", tests, SLOWEST_TESTS)):
+        if times:
+            lines += [title, *(f"{duration(seconds):>7}  {name}" for seconds, name in sorted(times, reverse=True)[:count]), ""]
+    return lines
+
+
+def summary(results: Sequence[Result], notes: Sequence[str]) -> str:
+    lines = [f"{'STAGE':18}{'RESULT':8}{'SETUP':>7}{'RUN':>7}"]
+    for result in results:
+        lines.append(f"{result.name:18}{result.status:8}{duration(result.setup_seconds):>7}{duration(result.run_seconds):>7}  {result.remark}".rstrip())
         for kind in ("failed", "flaky", "skipped"):
             tests = result.of(kind)
             lines += [f"    {kind}: {test}" for test in tests[:LISTED_TESTS]]

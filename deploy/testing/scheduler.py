@@ -1,8 +1,9 @@
-"""Prepares the selected stages one by one, then runs them, and judges each.
+"""Prepares the selected stages one by one, runs them, and judges each.
 
 Invariants
 - Every step is a shell process of its own, so `set -e` holds in it and a failure stops nothing else.
 - Stages start in the order of the catalog. One that runs `alone` waits for all before it, and all after it wait for it.
+- Nothing is installed while a stage runs, unless that stage only `compiles`.
 - No stage is retried. `suite.py` may retry single tests.
 """
 
@@ -11,7 +12,7 @@ import re
 import signal
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -20,8 +21,8 @@ from catalog import Stage
 from report import Result, Status, duration, read_lines, read_records, say
 
 STEP = Path(__file__).resolve().with_name("step.sh")
-# The stages that share the machine wait for servers much of the time.
-SIDE_BY_SIDE = max(2, min(4, len(os.sched_getaffinity(0)) // 2))
+# As `AT_ONCE` in jepsen-tests/src/machine.rs. The stages that share the machine wait for servers much of the time.
+SIDE_BY_SIDE = max(2, processes.cores())
 PROGRESS_SECONDS = 60
 FAILURE_LINES = 150
 SKIP_CODE = 77
@@ -41,8 +42,9 @@ class Step:
 
 class Scheduler:
     def __init__(self, stages: Sequence[Stage], logs: Path, flaky_fails: bool) -> None:
-        self.stages, self.logs, self.flaky_fails = stages, logs, flaky_fails
+        self.logs, self.flaky_fails = logs, flaky_fails
         self.results = {stage.name: Result(stage.name) for stage in stages}
+        self.unprepared, self.unstarted = list(stages), list(stages)
         self.running: dict[int, Step] = {}
         self.interrupted = False
         self.sudo = processes.Sudo()
@@ -57,15 +59,9 @@ class Scheduler:
                 signal.signal(number, self.interrupt)
         say(f"Logs: {self.logs}\nInstalling what is missing")
         try:
-            for stage in self.stages:
-                # Package managers cannot run side by side.
-                self.start(stage, preparing=True)
-                self.wait_while(lambda: bool(self.running))
-            for stage in self.stages:
-                if not self.results[stage.name].status:
-                    self.wait_for_turn(stage)
-                    self.start(stage, preparing=False)
-            self.wait_while(lambda: bool(self.running))
+            while (self.unstarted or self.running) and not self.interrupted:
+                self.start_what_is_due()
+                self.poll()
         finally:
             self.stop_leftovers()
             processes.remove(self.work)
@@ -86,12 +82,24 @@ class Scheduler:
     def report_file(self, stage: Stage) -> Path:
         return self.work / f"{stage.name}.report"
 
-    def wait_for_turn(self, stage: Stage) -> None:
-        def must_wait() -> bool:
-            others = [step.stage for step in self.running.values()]
-            return len(others) >= SIDE_BY_SIDE or any(stage.alone or other.alone or other.name in stage.after for other in others)
+    def steps(self, preparing: bool) -> list[Stage]:
+        return [step.stage for step in self.running.values() if step.preparing == preparing]
 
-        self.wait_while(must_wait)
+    def start_what_is_due(self) -> None:
+        # Package managers cannot run side by side.
+        while self.unprepared and not self.steps(preparing=True):
+            self.start(self.unprepared.pop(0), preparing=True)
+        while self.unstarted and (self.results[self.unstarted[0].name].status or self.may_run(self.unstarted[0])):
+            stage = self.unstarted.pop(0)
+            if not self.results[stage.name].status:
+                self.start(stage, preparing=False)
+
+    def may_run(self, stage: Stage) -> bool:
+        installing = [*self.steps(preparing=True), *self.unprepared]
+        if stage in installing or (installing and not stage.compiles):
+            return False
+        others = self.steps(preparing=False)
+        return len(others) < SIDE_BY_SIDE and not any(stage.alone or other.alone or other.name in stage.after for other in others)
 
     def start(self, stage: Stage, preparing: bool) -> None:
         if self.interrupted:
@@ -116,17 +124,16 @@ class Scheduler:
         pid = processes.start(["bash", str(STEP), str(stage.file), function], environment, self.log(stage))
         self.running[pid] = Step(stage, preparing, time.monotonic())
 
-    def wait_while(self, condition: Callable[[], bool]) -> None:
-        while condition() and not self.interrupted:
-            time.sleep(processes.POLL_SECONDS)
-            finished = [(self.running.pop(pid), code) for pid, code in processes.reap().items() if pid in self.running]
-            for step, _ in finished:
-                self.record_time(step)
-            if finished and not self.running:
-                self.stop_leftovers()
-            for step, code in finished:
-                self.judge(step, code)
-            self.watch()
+    def poll(self) -> None:
+        time.sleep(processes.POLL_SECONDS)
+        finished = [(self.running.pop(pid), code) for pid, code in processes.reap().items() if pid in self.running]
+        for step, _ in finished:
+            self.record_time(step)
+        if finished and not self.running:
+            self.stop_leftovers()
+        for step, code in finished:
+            self.judge(step, code)
+        self.watch()
 
     def watch(self) -> None:
         now = time.monotonic()

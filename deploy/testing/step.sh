@@ -29,6 +29,14 @@ summarized() {
   return $code
 }
 
+# skippable COMMAND…: its exit code 77 skips the stage. The reason is the last line of its standard error.
+skippable() {
+  local code=0
+  { "$@" 2>&1 >&3 | tee "$WORK/messages"; } 3>&1 || code=$?
+  [ $code -ne 77 ] || skip "$(tail -n 1 "$WORK/messages")"
+  return $code
+}
+
 # test_suite nextest|pytest|browser COMMAND…: records every test, and retries what retry_policy.py allows.
 test_suite() { python3 "$STRONGROOM_REPO/deploy/testing/suite.py" "$@"; }
 

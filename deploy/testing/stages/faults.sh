@@ -73,6 +73,15 @@ run_dr() { two_sites --seed 0; }
 prepare_dr_full() { prepare_dr; }
 run_dr_full() { two_sites --seed 1 --seeds 3 --rounds 4 --restores 8; }
 
+prepare_simulation_short() { need_compiler; }
+# One thread in virtual time, which the stages beside it cannot disturb.
+run_simulation_short() {
+  local count=8
+  deploy/simulate 0 $count | tee "$WORK/output"
+  [ "$(grep -cE 'seed [0-9]+: [0-9a-f]{16}$' "$WORK/output")" -eq $count ] || die "$count schedules were expected to run"
+  record summary "$count schedules"
+}
+
 prepare_simulation() {
   need_compiler
   ensure_rust_components
@@ -86,16 +95,10 @@ prepare_baseline() {
   ensure_packages git
   need_compiler
 }
-baseline() {
-  local code=0
-  { deploy/baseline "$@" 2>&1 >"$WORK/path" | tee "$WORK/messages"; } || code=$?
-  [ $code -ne 77 ] || skip "$(tail -n 1 "$WORK/messages")"
-  return $code
-}
-run_baseline() { baseline; }
+run_baseline() { skippable deploy/baseline; }
 
 prepare_baseline_full() { prepare_baseline; }
-run_baseline_full() { baseline --oldest; }
+run_baseline_full() { skippable deploy/baseline --oldest; }
 
 # upgrade NAME OLD ARGUMENT…: one run from the server OLD. NAME is the folder of its history.
 upgrade() {

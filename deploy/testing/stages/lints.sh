@@ -2,6 +2,7 @@
 # Stages that read the source and start no server.
 
 DENY_VERSION=0.20.2
+DENY_CONDA_VERSION=0.19.0
 
 prepare_format() {
   need_rust
@@ -43,11 +44,33 @@ run_python() {
   return $code
 }
 
-prepare_dependencies() {
-  need_crates
+prepare_workflows() {
+  ensure_actionlint || skip 'needs actionlint: micromamba and conda-forge, or the program on PATH'
+  # actionlint passes it the scripts in the workflows.
+  ensure_packages shellcheck
+}
+run_workflows() {
+  ensure_actionlint
+  actionlint .github/workflows/*.y*ml
+}
+
+# Puts cargo-deny on PATH. Compiling it takes minutes, so conda-forge's older build is taken where that can be had.
+need_deny() {
+  PATH=$STRONGROOM_TOOLS/cargo-deny/bin:$PATH
+  if ! command -v cargo-deny >/dev/null && command -v micromamba >/dev/null; then
+    micromamba create -q -y -p "$STRONGROOM_TOOLS/cargo-deny" -c conda-forge "cargo-deny=$DENY_CONDA_VERSION" || note 'conda-forge did not provide cargo-deny'
+  fi
   ensure_cargo_tool cargo-deny cargo-deny "$DENY_VERSION"
 }
-run_dependencies() { cargo deny --locked check bans licenses sources; }
+
+prepare_dependencies() {
+  need_crates
+  need_deny
+}
+run_dependencies() {
+  need_deny
+  cargo deny --locked check bans licenses sources
+}
 
 prepare_advisories() {
   ensure_packages git ca-certificates
@@ -55,7 +78,10 @@ prepare_advisories() {
     skip "no network access to the advisory database: $(tail -n 1 "$WORK/error")"
   prepare_dependencies
 }
-run_advisories() { cargo deny --locked check advisories; }
+run_advisories() {
+  need_deny
+  cargo deny --locked check advisories
+}
 
 prepare_site() {
   ensure_packages python3
@@ -81,3 +107,9 @@ run_rustdoc() {
   RUSTDOCFLAGS='-D warnings -A rustdoc::private_intra_doc_links' \
     deploy/cargo doc --locked --workspace --no-deps --document-private-items --quiet --keep-going
 }
+
+prepare_public_paths() {
+  ensure_packages git
+  need_compiler
+}
+run_public_paths() { skippable deploy/public-paths; }

@@ -1,6 +1,41 @@
 # shellcheck shell=bash
 # The build and the Rust tests. Every test runs in its own process: the HSM's library keeps one state per process.
 
+# The test binaries that start clusters.
+CLUSTER_BINARIES='binary_id(=strongroom::blackbox) or binary_id(=strongroom-raft::cluster)'
+# Their tests that `quick-tests` runs. `cluster-tests` runs all others.
+QUICK_TESTS=(
+  # One for each area of the server.
+  audit_health::a_cluster_that_cannot_audit_is_repaired_through_one_node
+  cloud_seals::an_aws_key_is_the_same_by_alias_id_and_arn
+  continuous_backup::the_next_leader_continues_the_chain
+  database::a_request_that_has_created_nothing_revokes_nothing
+  failover::behind_haproxy
+  forwarding::writes_through_followers
+  health::codes_in_every_state
+  hsm::every_node_unseals_itself_at_every_start
+  import::what_clients_of_vault_hold_works_after_an_import_and_a_cold_restart
+  join::a_wiped_node_comes_back_under_its_name
+  recovery::an_offline_snapshot_has_the_writes_that_are_only_in_the_log
+  replication::switchover::a_switchover_and_the_switch_back_lose_nothing_and_need_no_full_copy
+  rotation::a_new_hsm_key_takes_over_node_by_node
+  seals::init_and_unseal_on_the_command_line
+  snapshot::what_was_saved_on_one_node_is_restored_through_another
+  upgrade::every_record_of_a_release_works_before_and_after_finalizing
+  walkthrough::both_clients_on_every_node
+  # Raft without the server.
+  members::a_joiner_catches_up_and_becomes_a_voter
+  snapshots::a_node_behind_the_purged_log_catches_up_by_snapshot_and_goes_on_by_log
+  three::losing_the_leader_loses_nothing_and_it_catches_up_again
+  # These start no cluster.
+  configuration::good_and_bad_files
+  development::a_development_server_can_be_used_at_once_and_leaves_nothing
+  development::a_development_server_with_tls_is_verified
+  development::a_log_that_takes_nothing_stops_no_node
+  format0::damage_is_an_error_that_names_the_cause
+  format0::wrong_sources_and_targets_are_refused
+  service::systemd_a_unix_socket_and_a_log_file
+)
 # The tests marked `#[ignore = "needs root…"]`.
 ROOT_TESTS=(
   cut_off::a_node_that_is_cut_off_serves_nothing_old_unless_asked_to
@@ -28,14 +63,27 @@ nextest() { STRONGROOM_TEST_KEEP=${STRONGROOM_TEST_KEEP:-failed} test_suite next
 prepare_build() { need_compiler; }
 run_build() { deploy/cargo build --locked --workspace --all-targets; }
 
-prepare_tests() {
+quick_filter() { echo "not ($CLUSTER_BINARIES) or $(any_of "${QUICK_TESTS[@]}")"; }
+
+prepare_quick_tests() {
   ensure_packages "${RUN_PACKAGES[@]}" gnupg openssh-client postgresql mariadb-server redis-server
-  ensure_nginx
   need_venv
   need_compiler
   need_nextest
 }
-run_tests() { nextest; }
+run_quick_tests() {
+  local test
+  nextest -E "$(quick_filter)"
+  for test in "${QUICK_TESTS[@]}"; do
+    grep -qE "^(passed|flaky).* $test\$" "$STAGE_REPORT" || record failed "$test is in QUICK_TESTS, but does not exist or is ignored"
+  done
+}
+
+prepare_cluster_tests() {
+  prepare_quick_tests
+  ensure_nginx
+}
+run_cluster_tests() { nextest -E "not ($(quick_filter))"; }
 
 prepare_root_tests() {
   local test
@@ -54,7 +102,7 @@ run_root_tests() {
   require_passed ${#ROOT_TESTS[@]}
 }
 
-prepare_slow_tests() { prepare_tests; }
+prepare_slow_tests() { prepare_cluster_tests; }
 run_slow_tests() { nextest --run-ignored only -E "not $(any_of "${ROOT_TESTS[@]}" "${NOT_TESTS[@]}") and not binary(oracle)"; }
 
 prepare_fips() {

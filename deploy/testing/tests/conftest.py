@@ -14,13 +14,14 @@ DRIVER = """
 import sys
 from pathlib import Path
 import catalog, main
-sys.exit(main.main([catalog.Stage(name, Path("stages.sh").resolve(), "a stage", **options) for name, options in {options!r}.items()]))
+stages = [catalog.Stage(name, Path("stages.sh").resolve(), "a stage", **options) for name, options in {options!r}.items()]
+sys.exit(main.main(stages, {groups!r}))
 """
 
 
 class Runner:
     def __init__(self, home):
-        self.home, self.options, self.functions = home, {}, ""
+        self.home, self.options, self.groups, self.functions = home, {}, {}, ""
 
     def stage(self, name, run=":", prepare=":", **options):
         """In `run` and `prepare`, $SHARED is this test's directory and $PYTHON has pytest."""
@@ -30,7 +31,7 @@ class Runner:
     def start(self, *arguments):
         (self.home / "stages.sh").write_text(self.functions)
         environment = {**os.environ, "PYTHONPATH": str(TESTING), "STRONGROOM_CACHE": str(self.home), "SHARED": str(self.home), "PYTHON": sys.executable}
-        command = [sys.executable, "-B", "-c", DRIVER.format(options=self.options), *arguments]
+        command = [sys.executable, "-B", "-c", DRIVER.format(options=self.options, groups=self.groups), *arguments]
         pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         return subprocess.Popen(command, cwd=self.home, env=environment, text=True, **pipes)
 

@@ -67,14 +67,18 @@ def test_failures_do_not_pass_for_skips(runner):
     ("arguments", "selected"),
     [
         ([], ["build", "quick"]),
+        (["--integration"], ["build", "slow"]),
         (["--full"], ["build", "quick", "slow", "slower"]),
+        (["--integration", "quick"], ["quick"]),
+        (["both"], ["build", "quick", "slow"]),
         (["slower"], ["build", "slow", "slower"]),
         (["slow", "--no-build", "quick"], ["quick", "slow"]),
     ],
 )
 def test_only_selected_stages_are_prepared_and_run(runner, arguments, selected):
     for name, after in {"build": (), "quick": (), "slow": ("build",), "slower": ("slow",)}.items():
-        runner.stage(name, prepare=f'echo {name} >>"$SHARED/prepared"', after=after, full="slow" in name)
+        runner.stage(name, prepare=f'echo {name} >>"$SHARED/prepared"', after=after, tier={"slow": "integration", "slower": "full"}.get(name, "default"))
+    runner.groups["both"] = ("quick", "slow")
     assert runner.run(*arguments) == 0
     assert list(runner.status) == (runner.home / "prepared").read_text().split() == selected
 
@@ -94,6 +98,50 @@ def test_stages_run_side_by_side_unless_one_must_be_alone(runner):
     assert runner.run() == 0
     events = re.findall(r"^(\w+): (started|passed)", runner.output, re.MULTILINE)
     assert events[4:] == [("alone", "started"), ("alone", "passed"), ("last", "started"), ("last", "passed")]
+
+
+def test_tools_are_installed_while_a_stage_compiles_but_not_while_one_tests(runner):
+    runner.stage("compiling", 'echo $$ >"$SHARED/pid"; eventually test -e "$SHARED/installing"', alone=True, compiles=True)
+    runner.stage("testing", 'test -e "$SHARED/installed"')
+    # Outlasts the compilation, after which only the installations keep `testing` from starting.
+    runner.stage("long", prepare='eventually test -s "$SHARED/pid"; touch "$SHARED/installing"; eventually test ! -e "/proc/$(<"$SHARED/pid")"')
+    runner.stage("last", prepare='touch "$SHARED/installed"')
+    assert runner.run() == 0, runner.output
+
+
+def test_a_command_skips_its_stage_by_exit_code_77(runner):
+    runner.stage("shallow", "skippable sh -c 'echo no history >&2; echo output; exit 77'")
+    runner.stage("broken", "skippable false")
+    runner.stage("good", "skippable true")
+    assert runner.run() == 1
+    assert (list(runner.status.values()), runner.remark["shallow"]) == (["skipped", "FAILED", "passed"], "no history")
+
+
+@pytest.mark.parametrize(
+    ("run", "status", "last_line"),
+    [
+        ("record passed one", "passed", "1 passed, 0 failed, 0 skipped"),
+        ("skip 'no root'", "FAILED", "0 passed, 1 failed, 0 skipped"),
+        ("record passed one; record skipped 'two: no root'", "FAILED", "1 passed, 1 failed, 0 skipped"),
+        ("record passed one; record skipped 'two: Vault has no namespaces'", "passed", "1 passed, 0 failed, 1 skipped"),
+    ],
+)
+def test_no_skip_fails_what_this_machine_cannot_run(runner, run, status, last_line):
+    runner.stage("stage", run)
+    assert runner.run("--no-skip") == (status == "FAILED")
+    assert (runner.status["stage"], runner.last_line) == (status, last_line)
+    assert ("no root" in runner.output.rpartition("STAGE ")[2]) == (status == "FAILED")
+
+
+def test_the_slowest_tests_of_all_stages_are_listed(runner):
+    for name, times in {"odd": range(1, 80, 2), "even": range(0, 80, 2)}.items():
+        cases = "".join(f'<testcase classname="group" name="test{time}" time="{time}.1"/>' for time in times)
+        runner.stage(name, f"""echo '<testsuite>{cases}</testsuite>' >"$STAGE_FILES.xml" """)
+    runner.stage("killed", """echo '<testsuite' >"$STAGE_FILES.xml" """)
+    assert runner.run() == 0
+    stages, tests = (runner.output.partition(f"Slowest {kind}\n")[2].partition("\n\n")[0].splitlines() for kind in ("stages", "tests"))
+    assert {line.split()[1] for line in stages} == {"odd", "even", "killed"}
+    assert (tests[:2], len(tests)) == (["   1:19  odd: group test79", "   1:18  even: group test78"], 15)
 
 
 def test_a_server_that_a_stage_leaves_is_stopped(runner):
@@ -121,7 +169,7 @@ def test_an_interrupt_leaves_no_server(runner, number, server):
 def test_the_catalog_matches_the_stage_files():
     seen = {}
     for stage in STAGES:
-        assert all(name in seen and (stage.full or not seen[name].full) for name in stage.after), stage
+        assert all(name in seen and (stage.tier == "full" or seen[name].tier in ("default", stage.tier)) for name in stage.after), stage
         seen[stage.name] = stage
     expected = sorted((stage.file, f"{step}_{stage.name.replace('-', '_')}") for stage in STAGES for step in ("prepare", "run"))
     files = {stage.file for stage in STAGES}
@@ -130,7 +178,7 @@ def test_the_catalog_matches_the_stage_files():
 
 def test_every_rust_test_that_needs_root_is_in_its_stage():
     marked = set()
-    for source in (path for crate in REPO.glob("*/Cargo.toml") for path in crate.parent.rglob("*.rs")):
+    for source in (path for folder in ("api", "jepsen-tests", "node", "raft", "seal") for path in (REPO / folder).rglob("*.rs")):
         marked.update(re.findall(r'#\[ignore = "needs root.*\s+(?:async )?fn (\w+)', source.read_text()))
     listed = re.search(r"ROOT_TESTS=\((.*?)\)", (REPO / "deploy/testing/stages/rust.sh").read_text(), re.DOTALL)[1].split()
     assert marked == {name.rpartition("::")[2] for name in listed}

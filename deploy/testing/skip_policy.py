@@ -1,0 +1,26 @@
+"""What `--no-skip` does: whatever this machine could not run counts as failed."""
+
+from report import Result
+
+# Reasons that no machine can remove, because the case has nothing to test. These tests stay skipped.
+NOT_APPLICABLE = (
+    # The import tests run for both Vault and OpenBao.
+    "Vault has no namespaces",
+    "OpenBao has no built-in aws auth method",
+    "OpenBao has no built-in aws method",
+    "this auth method is not built into OpenBao",
+    # An upgrade to a release that adds no feature level.
+    "both builds report the same feature level",
+)
+
+
+def forbid_skips(result: Result) -> None:
+    skipped = result.of("skipped")
+    missing = [test for test in skipped if not test.endswith(NOT_APPLICABLE)]
+    if result.status == "skipped":
+        result.remark = f"--no-skip: {result.remark}"
+    elif not missing:
+        return
+    result.status = "FAILED"
+    result.records["failed"] = [*result.of("failed"), *(f"{test} (--no-skip)" for test in missing)]
+    result.records["skipped"] = [test for test in skipped if test not in missing]
