@@ -9,6 +9,7 @@
     )
 )]
 
+mod allocator;
 mod backup;
 mod cli;
 mod client;
@@ -24,7 +25,7 @@ mod snapshot;
 mod telemetry;
 
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 const _: () = assert!(
     cfg!(feature = "fips") == strongroom_kit::fips::ENABLED,

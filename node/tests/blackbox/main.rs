@@ -10,6 +10,7 @@
     reason = "a test stops at the first surprise"
 )]
 
+mod allocator;
 mod at_rest;
 mod audit_health;
 mod autopilot;

@@ -1,4 +1,4 @@
-//! The two PKCS#11 calls that cryptoki 0.12 has no safe form of. All of the server's `unsafe` is here.
+//! The two PKCS#11 calls that cryptoki 0.12 has no safe form of. No other library of the workspace has `unsafe`.
 //!
 //! Invariants
 //! - Like cryptoki, this trusts the library that the operator has named to keep to PKCS#11.
