@@ -2,13 +2,14 @@
 # Shared by the scripts of this folder: where things live, and how a bare Debian machine gets what they need.
 #
 # Sourced, never run. Everything is idempotent: what is there already is left alone. Nothing is written outside
-# $STRONGROOM_CACHE, Cargo's own home and, through apt, the system's packages.
+# $STRONGROOM_CACHE, Cargo's own home, missing components of the Rust toolchain in use and, through apt, the system's packages.
 
 STRONGROOM_REPO=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 STRONGROOM_CACHE=${STRONGROOM_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/strongroom}
 STRONGROOM_VENV=$STRONGROOM_CACHE/venv
 STRONGROOM_CHART_VENV=$STRONGROOM_CACHE/chart-venv
 STRONGROOM_TOOLS=$STRONGROOM_CACHE/tools
+STRONGROOM_RUSTUP=$STRONGROOM_CACHE/rustup
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$STRONGROOM_CACHE/target}
 STRONGROOM_BIN=$CARGO_TARGET_DIR/debug/strongroom
 # The Python client, and the directory that its own tests are in once they are needed.
@@ -22,6 +23,7 @@ TERRAFORM_VERSION=1.15.5
 TERRAFORM_PROVIDER_VERSION=5.9.0
 KUBERNETES_VERSION=1.34
 SEAWEEDFS_VERSION=4.18
+ACTIONLINT_VERSION=1.7.12
 # Oldest compiler that builds the workspace; the same as `rust-version` in Cargo.toml.
 RUST_MINIMUM=1.90
 # The one that is installed where there is none: the lints are those of this version.
@@ -31,10 +33,11 @@ say()  { printf '\033[1m==> %s\033[0m\n' "$*" >&2; }
 note() { printf '    %s\n' "$*" >&2; }
 die()  { printf '\033[1;31merror:\033[0m %s\n' "$*" >&2; exit 1; }
 
-# Puts the tools installed below, and rustup's, on PATH.
+# Puts the tools installed below, and rustup's, on PATH. Selects the toolchain that ensure_rust has installed, unless the user's is new enough.
 use_paths() {
   PATH="$STRONGROOM_TOOLS/bin:${CARGO_HOME:-$HOME/.cargo}/bin:$PATH:/usr/sbin:/sbin"
   export PATH
+  if [ -d "$STRONGROOM_RUSTUP" ] && ! has_rust; then use_cached_rust; fi
 }
 
 # require_root PURPOSE: exits unless as_root can work. The stages of deploy/test replace it by one that skips the stage.
@@ -70,16 +73,20 @@ version_at_least() { # HAVE WANT
   [ "$(printf '%s\n%s\n' "$2" "$1" | sort -V | head -n 1)" = "$2" ]
 }
 
-rust_version() { { rustc --version 2>/dev/null || true; } | awk '{print $2}'; }
+# Prints nothing if there is no toolchain, instead of letting rustup download one.
+rust_version() { { RUSTUP_AUTO_INSTALL=0 rustc --version 2>/dev/null || true; } | awk '{print $2}'; }
 
-# A Rust toolchain that is new enough: the one that is there, Debian's rustup, or rustup's own installer.
+has_rust() { version_at_least "$(rust_version)" "$RUST_MINIMUM" && command -v cargo >/dev/null; }
+
+# For this process and its children. In a rustup home of its own: where there is no default toolchain, rustup makes the first one the default.
+use_cached_rust() { export RUSTUP_HOME=$STRONGROOM_RUSTUP RUSTUP_TOOLCHAIN=$RUST_INSTALL; }
+
+# A Rust toolchain that is new enough: the user's, or one in the cache, from Debian's rustup or rustup's own installer.
+# The user's default toolchain never changes.
 ensure_rust() {
-  local have
-  have=$(rust_version)
-  if [ -n "$have" ] && version_at_least "$have" "$RUST_MINIMUM" && command -v cargo >/dev/null; then
-    return
-  fi
-  say "installing a Rust toolchain (have: ${have:-none}, needed: $RUST_MINIMUM or newer)"
+  has_rust && return
+  say "installing Rust $RUST_INSTALL into $STRONGROOM_RUSTUP (found no Rust $RUST_MINIMUM or newer)"
+  use_cached_rust
   if ! command -v rustup >/dev/null; then
     # Debian 13 and later package rustup; Debian 12 does not.
     if apt-cache policy rustup 2>/dev/null | grep -q 'Candidate: [0-9]'; then
@@ -91,11 +98,9 @@ ensure_rust() {
       hash -r
     fi
   fi
-  rustup toolchain install "$RUST_INSTALL" --profile minimal -c clippy -c rustfmt >&2
-  rustup default "$RUST_INSTALL" >&2
+  rustup toolchain install "$RUST_INSTALL" --no-self-update --profile minimal -c clippy -c rustfmt >&2
   hash -r
-  have=$(rust_version)
-  version_at_least "${have:-0}" "$RUST_MINIMUM" || die "no usable Rust toolchain (have: ${have:-none})"
+  has_rust || die "Rust $RUST_INSTALL is installed, but rustc and cargo on PATH are not rustup's"
 }
 
 ensure_rust_components() {
@@ -224,6 +229,16 @@ ensure_mdbook() {
   ensure_packages "${BUILD_PACKAGES[@]}"
   ensure_rust
   ensure_cargo_tool mdbook mdbook "$version"
+}
+
+# Puts actionlint on PATH: the one that is there already, or conda-forge's. Fails if there is neither.
+ensure_actionlint() {
+  local prefix=$STRONGROOM_TOOLS/actionlint-$ACTIONLINT_VERSION
+  PATH=$PATH:$prefix/bin
+  command -v actionlint >/dev/null && return
+  command -v micromamba >/dev/null || return 1
+  say "installing actionlint $ACTIONLINT_VERSION into $prefix"
+  micromamba create -q -y -p "$prefix" -c conda-forge "actionlint=$ACTIONLINT_VERSION" >&2
 }
 
 # Exports $STRONGROOM_TEST_VAULT, the path of real Vault: the one that is set already, or conda-forge's. Fails if there is neither.
