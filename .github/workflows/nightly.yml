@@ -1,0 +1,21 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  full:
+    uses: ./.github/workflows/run.yml
+    with:
+      name: full
+      command: deploy/test --full
+  fuzz:
+    uses: ./.github/workflows/run.yml
+    with:
+      name: fuzz
+      command: deploy/fuzz 600
