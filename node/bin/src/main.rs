@@ -30,7 +30,7 @@ use strongroom_api as _;
 use strongroom_base::process::exit;
 
 #[global_allocator]
-static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+static ALLOCATOR: strongroom_allocator::Allocator = strongroom_allocator::Allocator;
 
 const _: () = assert!(
     cfg!(feature = "fips") == strongroom_kit::fips::ENABLED,

@@ -49,7 +49,7 @@ pub(crate) fn extract(workspace: &Workspace, schema: &mut Schema) {
         rocksdb.append(&mut found.rocksdb_options);
         let module = definition.place.module.get(1..).and_then(<[_]>::last);
         let module = module.map_or("crate", String::as_str);
-        let member = &definition.place.member;
+        let member = definition.place.member();
         let name = format!("{member} {module}::{}", definition.qualified_name());
         if let Some(value) = constant_value(workspace, definition)
             && is_format_constant(definition, &value)

@@ -1,13 +1,21 @@
 //! What belongs to the schema. Most of it is found by the rules at the top; the lists below add what they miss and exclude what they
 //! find wrongly. An exclusion cannot hide anything of an existing level: that is then reported as removed.
 //!
-//! An entry of a list is a path prefix, or `CRATE NAME`. `CRATE` is the last part of the crate's directory, and `NAME` may be
+//! An entry of a list is a path prefix, or `CRATE NAME`. `CRATE` is the last part of the crate's directory or a name in [`OWNERS`], and `NAME` may be
 //! `Type::name`.
 
 use crate::workspace::Definition;
 
 /// Workspace members that are not part of the server.
 pub(crate) const NOT_PRODUCT: &[&str] = &["jepsen-tests", "node/schema"];
+/// The crate, or crate and component, under which the level files list the formats of a path.
+pub(crate) const OWNERS: &[(&str, &str)] = &[
+    ("api/cloud/", "methods"),
+    ("api/core/", "api"),
+    ("api/identity/", "engines/identity"),
+    ("api/kit/src/lockout.rs", "methods/lockout"),
+    ("node/", "node"),
+];
 /// Crates in which each top-level module is an engine or auth method with storage of its own.
 pub(crate) const COLLECTIONS: &[&str] = &["engines", "methods"];
 /// Methods of `Endpoints` whose handler gets data that was stored with a token or a lease.
@@ -48,18 +56,17 @@ pub(crate) const ROCKSDB_OPTIONS: &[&str] = &[
 /// Nothing in these paths is written to storage or sent to another node.
 const EXCLUDED: &[&str] = &[
     "api/kit/src/testing.rs",
-    "node/src/cli/",
-    "node/src/config/",
-    "node/src/discovery/",
+    "node/bin/",
+    "node/cli/",
+    "node/config/",
     "raft/src/process/",
     // Read-only types for the data of commit effacab. Its fixtures pin them.
-    "api/src/format0/",
-    "node/src/format0/",
+    "api/core/src/format0/",
     "raft/src/disk/format0/",
     // The formats of Vault and OpenBao, and what `operator import` sends to a server of its own version.
-    "api/src/import/",
-    "api/src/state/import/item.rs",
-    "api/src/state/import/credentials.rs",
+    "api/core/src/import/",
+    "api/core/src/state/import/item.rs",
+    "api/core/src/state/import/credentials.rs",
     "node/import/",
     // Spoken between a server and its own child process.
     "seal/src/pkcs11/helper/",
@@ -74,7 +81,7 @@ pub(crate) const NOT_STORED: &[&str] = &[
     "api Key",
     "api SessionId",
     "api Subject",
-    "api/engines/src/identity/standing.rs",
+    "api/identity/src/standing.rs",
     "methods Leeways",
     "methods RoleId",
     "pki Issuers",
@@ -134,8 +141,8 @@ pub(crate) const NOT_CONSTANTS: &[&str] = &[
     "api SAVE",
     "api VERIFY",
     "api/console/",
-    "api/src/sys/diagnostics/metrics.rs",
-    "api/src/sys/diagnostics/monitor.rs",
+    "api/core/src/sys/diagnostics/metrics.rs",
+    "api/core/src/sys/diagnostics/monitor.rs",
     // X.509.
     "api/engines/src/transit/certificates.rs",
 ];
@@ -192,9 +199,10 @@ pub(crate) const ENCODINGS: &[&str] = &[
 /// Functions that the rules find, and that implement no format of Strongroom's own.
 pub(crate) const NOT_ENCODINGS: &[&str] = &[
     // Formats that a standard, Vault or RocksDB defines.
-    "api/engines/src/identity/oidc/",
+    "api/identity/src/oidc/",
     "api/engines/src/ssh/",
     "api/engines/src/totp/",
+    "api/identity/src/totp.rs",
     "api/engines/src/transit/",
     "api/kit/src/encoding.rs",
     "api/kit/src/pem.rs",
@@ -204,9 +212,9 @@ pub(crate) const NOT_ENCODINGS: &[&str] = &[
     "api/pki/src/acme/jws.rs",
     "api/pki/src/acme/reach.rs",
     "api/pki/src/asn1.rs",
-    "api/src/http/certificate.rs",
-    "api/src/http/form.rs",
-    "api/src/sys/seal/shares/",
+    "api/core/src/http/certificate.rs",
+    "api/core/src/http/form.rs",
+    "api/core/src/sys/seal/shares/",
     "raft/src/disk/manifest.rs",
     "raft/src/recovery/peers.rs",
     // Only in memory.
@@ -226,14 +234,14 @@ pub(crate) const WORDS: &[(&str, &[&str])] = &[
     ),
     (
         "audit device types and options",
-        &["api/src/audit/settings.rs"],
+        &["api/core/src/audit/settings.rs"],
     ),
     ("database plugins", &["database Kind::ALL"]),
     ("policy capabilities", &["api NAMES", "api shorthand"]),
     ("policy keywords", &["api rule"]),
     (
         "policy template parameters",
-        &["api/src/state/policy/subject.rs"],
+        &["api/core/src/state/policy/subject.rs"],
     ),
     ("transit key types", &["engines Kind::ALL"]),
 ];
@@ -241,7 +249,7 @@ pub(crate) const WORDS: &[(&str, &[&str])] = &[
 pub(crate) fn is_listed(list: &[&str], definition: &Definition) -> bool {
     list.iter().any(|entry| match entry.split_once(' ') {
         Some((member, name)) => {
-            member == definition.place.member && name == definition.qualified_name()
+            member == definition.place.member() && name == definition.qualified_name()
         }
         None => definition.place.file.starts_with(entry),
     })

@@ -44,9 +44,23 @@ pub(crate) struct Definition {
 #[derive(Clone)]
 pub(crate) struct Place {
     /// The last part of the crate's directory.
-    pub(crate) member: String,
+    directory: String,
     pub(crate) file: String,
     pub(crate) module: Module,
+}
+
+impl Place {
+    fn owner(&self) -> &str {
+        let listed = scope::OWNERS
+            .iter()
+            .find(|(path, _)| self.file.starts_with(path));
+        listed.map_or(&self.directory, |(_, owner)| owner)
+    }
+
+    /// The name of the crate in the level files.
+    pub(crate) fn member(&self) -> &str {
+        self.owner().split('/').next().unwrap_or_default()
+    }
 }
 
 impl Definition {
@@ -60,12 +74,10 @@ impl Definition {
 
     /// The crate, with the engine or auth method if the crate has several.
     pub(crate) fn component(&self) -> String {
-        let Place { member, module, .. } = &self.place;
-        match module.get(1) {
-            Some(first) if scope::COLLECTIONS.contains(&member.as_str()) => {
-                format!("{member}/{first}")
-            }
-            _ => member.clone(),
+        let owner = self.place.owner();
+        match self.place.module.get(1) {
+            Some(first) if scope::COLLECTIONS.contains(&owner) => format!("{owner}/{first}"),
+            _ => owner.to_owned(),
         }
     }
 
@@ -106,7 +118,7 @@ impl Workspace {
             let name = name.ok_or_else(|| format!("{member}: the package has no name"))?;
             for root in ["lib.rs", "main.rs"] {
                 let place = Place {
-                    member: member.rsplit('/').next().unwrap_or_default().to_owned(),
+                    directory: member.rsplit('/').next().unwrap_or_default().to_owned(),
                     file: format!("{member}/src/{root}"),
                     module: vec![name.clone()],
                 };
