@@ -48,6 +48,7 @@ mod subgroups;
 #[cfg(test)]
 mod tests;
 pub mod time;
+#[allow(missing_docs, reason = "doc comments here would become help text")]
 pub mod totp;
 mod views;
 

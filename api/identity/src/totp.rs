@@ -71,7 +71,7 @@ static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
 });
 
 /// The bytes of a key as apps show it; `None`: it is none.
-pub(crate) fn decode(key: &str) -> Option<Zeroizing<Vec<u8>>> {
+pub fn decode(key: &str) -> Option<Zeroizing<Vec<u8>>> {
     let key = Zeroizing::new(
         encoding::trimmed(key)
             .trim_end_matches('=')
@@ -82,7 +82,7 @@ pub(crate) fn decode(key: &str) -> Option<Zeroizing<Vec<u8>>> {
 }
 
 /// A key as apps take it.
-pub(crate) fn encode(key: &[u8]) -> Zeroizing<String> {
+pub fn encode(key: &[u8]) -> Zeroizing<String> {
     Zeroizing::new(BASE32_NOPAD.encode(key))
 }
 
@@ -142,7 +142,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 const MARGIN: usize = 4;
 
 /// The QR code of `url`, drawn in the CPU pool; none if `size` is 0.
-pub(crate) async fn barcode_of(url: &Secret, size: u32) -> Result<Option<Secret>, Failure> {
+pub async fn barcode_of(url: &Secret, size: u32) -> Result<Option<Secret>, Failure> {
     if size == 0 {
         return Ok(None);
     }

@@ -23,7 +23,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{
+use strongroom_jepsen_tests::{
     Client, Cluster, Options,
     haproxy::Haproxy,
     network::Network,

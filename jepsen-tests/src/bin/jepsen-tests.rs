@@ -3,8 +3,7 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Parser;
-
-use crate::{dr, operator, run, suite};
+use strongroom_jepsen_tests::{dr, operator, run, suite};
 
 /// Breaks a real cluster while clients use it, and checks what they saw.
 ///

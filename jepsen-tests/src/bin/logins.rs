@@ -23,8 +23,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-
-use crate::{Client, Cluster, haproxy::Haproxy, run};
+use strongroom_jepsen_tests::{Client, Cluster, haproxy::Haproxy, run};
 
 /// Clients, and how often each of them logs in: a hundred times a second together.
 const CLIENTS: usize = 20;

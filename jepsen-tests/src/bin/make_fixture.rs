@@ -7,8 +7,7 @@ use std::{
 };
 
 use clap::{Parser, ValueEnum};
-
-use crate::{fixture, machine, run};
+use strongroom_jepsen_tests::{fixture, machine, run};
 
 /// Writes an archive of stored data for later versions to open.
 #[derive(Parser)]

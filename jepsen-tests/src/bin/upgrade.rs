@@ -7,8 +7,7 @@
 use std::process::ExitCode;
 
 use clap::Parser as _;
-
-use crate::{
+use strongroom_jepsen_tests::{
     run,
     upgrade::{self, Plan},
 };

@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 use super::{api::Api, options::ServerOptions, output::Format};
 
 /// Longest token, password or share taken from standard input, bytes.
-const MAX_SECRET: u64 = 64 << 10;
+pub(crate) const MAX_SECRET: u64 = 64 << 10;
 
 /// Why a command did not succeed.
 #[derive(Debug)]

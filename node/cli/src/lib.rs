@@ -1,6 +1,7 @@
 //! Internal: the commands that only call a server, and what all commands share. `node/bin` has the command table.
 //!
 //! Output is what users of Vault's and OpenBao's tools know; it was compared with the real one.
+#![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,
     allow(

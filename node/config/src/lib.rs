@@ -9,6 +9,7 @@
 //! - No input panics. The PIN is wiped on drop and is in no message.
 //!
 //! Source: the configuration pages of Vault 1.21 and OpenBao 2.7.
+#![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,
     allow(
@@ -31,7 +32,7 @@ mod json_limits;
 mod kms;
 mod known;
 mod listener;
-pub mod load;
+mod load;
 mod log;
 pub mod pem;
 mod pkcs11_uri;
@@ -42,7 +43,7 @@ mod seals;
 mod section;
 mod setting;
 mod sockaddr;
-pub mod source_seal;
+mod source_seal;
 mod static_seal;
 mod storage;
 mod syntax;

@@ -46,7 +46,7 @@ pub struct Finding {
 }
 
 /// A finding that lets the node start.
-pub type Warning = Finding;
+pub(crate) type Warning = Finding;
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -2,6 +2,8 @@
 
 use std::{env, path::Path, process::ExitCode};
 
+use strongroom_schema::{Sources, Workspace, extract};
+
 fn main() -> ExitCode {
     let root = env::args().nth(1).unwrap_or_else(|| ".".to_owned());
     let schema = Sources::read(Path::new(&root))

@@ -3,6 +3,7 @@
 //! Order of start: harden the process, read the configuration, open the client port (health answers from the first
 //! moment), connect the HSM, then whatever the data directory says (see [`lifecycle`]). Order of stop: transfer
 //! leadership, drain clients, stop Raft, close the HSM.
+#![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,
     allow(

@@ -4,6 +4,7 @@
 //! (indexes, roles, sizes) are passed in as [`Gauge`]s. Names are Vault's where Vault has the thing, so that its
 //! dashboards work (`vault.…`, summaries in milliseconds), and ours otherwise (`strongroom.…`, histograms in seconds).
 //! Every duration is recorded in seconds, and converted when it is shown. `docs/reference/metrics.md` lists all metrics.
+#![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,
     allow(

@@ -6,7 +6,7 @@ use serde_json::json;
 use strongroom_kit::testing::{Said, StandIn};
 
 use super::{CredentialsError::Unavailable, *};
-use crate::testing::{NOW, key_file, token_services, variables};
+use crate::testing::{NOW, key_file, parameter, token_services, variables};
 
 async fn google() -> StandIn {
     let server =

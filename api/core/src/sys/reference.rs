@@ -3,7 +3,7 @@
 use strongroom_kit::{Endpoints, Row, equivalent::Equivalents};
 
 use crate::state::catalog::catalog;
-use crate::{state::engines, sys};
+use crate::sys;
 
 /// What answers below a path.
 pub struct Part {

@@ -10,7 +10,7 @@ mod tests;
 use percent_encoding::percent_decode_str;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_identity::totp::{Algorithm, Manner};
+use strongroom_identity::totp::{self as codes, Algorithm, Manner};
 use strongroom_kit::{
     Answer, Cx, Data, Endpoint, Endpoints, Failure, Kept, Seconds, Secret, Unsupported, delete,
     encoding, fips, list, made, names, read, write,

@@ -8,7 +8,6 @@
 //! - What IAM says of a name counts only for the account that it is said of (`iam.rs`; CVE-2025-11621).
 //! - A role has bounds on instances only if every login with it verifies an instance (`role.rs`).
 
-use strongroom_cloud::aws::arn::Arn;
 use strongroom_kit::{
     Endpoints, Feature::VaultSettings, Unsupported, Where::Leader, delete, exists, list, names,
     read, remove, show, show_or_default, write,

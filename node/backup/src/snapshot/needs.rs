@@ -25,6 +25,12 @@ pub struct SnapshotNeeds {
     pub needs: Needs,
 }
 
+impl Default for Collector {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Collector {
     pub fn new() -> Self {
         Self {

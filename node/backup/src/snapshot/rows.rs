@@ -47,7 +47,7 @@ pub enum RowsError {
 
 /// Length of the stream that [`Writer`] makes of rows with these lengths.
 #[derive(Clone, Copy, Debug)]
-pub struct Length(pub(crate) u64);
+pub struct Length(pub u64);
 
 impl Length {
     /// Of no row at all.

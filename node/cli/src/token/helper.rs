@@ -14,7 +14,7 @@ use strongroom_kit::hcl;
 use zeroize::Zeroizing;
 
 use super::is_missing;
-use crate::MAX_SECRET;
+use crate::context::MAX_SECRET;
 
 pub(super) struct Helper {
     program: PathBuf,

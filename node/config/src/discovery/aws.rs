@@ -28,7 +28,7 @@ pub struct Instances {
 }
 
 impl Instances {
-    pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
+    pub(super) fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let key = (
             arguments.optional("access_key_id"),
             arguments.secret("secret_access_key"),

@@ -24,7 +24,7 @@ pub struct Pods {
 }
 
 impl Pods {
-    pub fn parse(arguments: &mut Arguments) -> Result<Self, String> {
+    pub(super) fn parse(arguments: &mut Arguments) -> Result<Self, String> {
         let label_selector = arguments.required("label_selector")?;
         let mut or = |key, default: &str| {
             arguments

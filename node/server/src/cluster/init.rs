@@ -16,6 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::{clock, errors::chain};
 use strongroom_config::Config;
 use strongroom_core::ports::{
@@ -274,11 +275,11 @@ impl HalfInit {
             .to_json()
             .map_err(|error| InitError::Failed(chain(&error)))?;
         batch.checks.push((
-            core_key(bundle::SEAL_CONFIG),
+            core_key(SEAL_CONFIG),
             strongroom_core::ports::Expect::Absent,
         ));
         for (name, value) in [
-            (bundle::SEAL_CONFIG, config_json),
+            (SEAL_CONFIG, config_json),
             (bundle::ROOT_KEY, new.wrapped_root_key),
             (bundle::RECOVERY_KEY, new.wrapped_recovery_key),
             (bundle::KEYRING, new.wrapped_keyring),

@@ -10,7 +10,6 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use rustls::ClientConfig;
-use strongroom_client::address::host_and_port;
 use strongroom_core::ports::replication::DrSealProtection;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};

@@ -12,8 +12,7 @@ use strongroom_kit::{
 use crate::state::catalog::catalog;
 use crate::{
     state::{
-        engines,
-        mounts::{ENGINE_VERSION, Mount},
+            mounts::{ENGINE_VERSION, Mount},
     },
     sys::{At, Sys, Table},
 };
