@@ -67,7 +67,7 @@ fn request(asked: &Asked<'_>) -> Option<Request<Full<Bytes>>> {
         headers.insert(NAMESPACE, HeaderValue::from_str(asked.namespace).ok()?);
     }
     if asked.stale {
-        headers.insert(CONSISTENCY, HeaderValue::from_static("stale"));
+        headers.insert(&CONSISTENCY, HeaderValue::from_static("stale"));
     }
     if let Some(ttl) = asked.wrap_ttl {
         headers.insert("x-vault-wrap-ttl", HeaderValue::from(ttl));

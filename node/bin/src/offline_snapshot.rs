@@ -9,14 +9,11 @@ use std::{
 };
 
 use clap::Args;
-use strongroom_backup::snapshot::archive::{self, Own, PutRow};
+use strongroom_backup::snapshot::archive::{self, Own};
 use strongroom_base::{VERSION, clock, errors::chain};
 use strongroom_cli::{Context, Failure, options::Run, snapshot::Target};
 use strongroom_raft::{Identity, OfflineState};
-use strongroom_server::{
-    process::options::cluster_uuid,
-    unsealed::save::{Source, describe},
-};
+use strongroom_server::{process::options::cluster_uuid, unsealed::save::describe};
 
 /// `operator storage snapshot`.
 #[derive(Args)]
@@ -93,20 +90,6 @@ impl OfflineSnapshot {
             .and_then(|mut out| out.flush())
             .map_err(failed)?;
         target.keep()
-    }
-}
-
-impl Source for OfflineState {
-    fn position(&self) -> (u64, u64, u64) {
-        (self.index(), self.term(), self.put_count())
-    }
-
-    fn membership(&self) -> (Vec<(strongroom_raft::PeerInfo, bool)>, u64) {
-        self.members()
-    }
-
-    fn each_row(&self, put: &mut PutRow<'_>) -> io::Result<()> {
-        self.for_each_row(put)
     }
 }
 

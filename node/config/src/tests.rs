@@ -6,6 +6,7 @@ use std::{
 };
 
 use proptest::prelude::*;
+use strongroom_base::environment::Environment;
 
 use super::*;
 

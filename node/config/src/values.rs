@@ -67,6 +67,8 @@ fn distance(a: &str, b: &str) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use strongroom_base::environment::parse_bool;
+
     use super::*;
 
     #[test]

@@ -10,7 +10,7 @@ use std::{
 
 use strongroom_base::environment::Environment;
 
-use crate::{run::run, version::VERSION_LINE};
+use crate::{commands::definition, run::run, version::VERSION_LINE};
 
 mod cluster;
 mod commands;

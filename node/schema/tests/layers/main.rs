@@ -122,7 +122,10 @@ fn cycles_are_found_however_they_are_written() {
         ("mod b { use crate::a; pub struct B(a::A); }", true),
         ("mod b { use crate::a::*; pub struct B; }", true),
         ("mod b { pub struct B; fn f() { g!(crate::a::A); } }", true),
-        ("mod b { pub struct B; fn f() { use crate::{a::A}; } }", true),
+        (
+            "mod b { pub struct B; fn f() { use crate::{a::A}; } }",
+            true,
+        ),
         ("mod b { pub struct B; mod c { use crate::a::A; } }", true),
         ("pub use a::A; mod b { use crate::A; pub struct B; }", true),
         ("pub use a::*; mod b { use crate::A; pub struct B; }", true),

@@ -115,7 +115,9 @@ impl Tree {
             // Not through the module's own globs again: `use other_crate::*` would find itself.
             let is_local = |first: &String| {
                 matches!(first.as_str(), "crate" | "self" | "super")
-                    || self.0.contains_key(&[at, std::slice::from_ref(first)].concat())
+                    || self
+                        .0
+                        .contains_key(&[at, std::slice::from_ref(first)].concat())
             };
             glob.first().filter(|first| is_local(first))?;
             self.resolve(at, &[glob, &[name.to_owned()][..]].concat(), depth)
@@ -166,7 +168,11 @@ fn is_test_only(item: &Item) -> bool {
     };
     let attributes = syn::parse::Parser::parse2(attributes, item.to_token_stream()).unwrap();
     attributes.iter().any(|attribute| {
-        let text = attribute.meta.to_token_stream().to_string().replace(' ', "");
+        let text = attribute
+            .meta
+            .to_token_stream()
+            .to_string()
+            .replace(' ', "");
         text == "cfg(test)" || text.starts_with("cfg(any(test,")
     })
 }

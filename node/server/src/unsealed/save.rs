@@ -22,7 +22,7 @@ use strongroom_backup::snapshot::{
 };
 use strongroom_base::{VERSION, clock, errors::chain};
 use strongroom_core::ports::{SnapshotError, Stream};
-use strongroom_raft::{Checkpoint, PeerInfo};
+use strongroom_raft::{Checkpoint, OfflineState, PeerInfo};
 use strongroom_seal::{barrier::core_key, config::SealConfig, hsm::Hsm};
 use tokio::{
     runtime::Handle,
@@ -216,6 +216,20 @@ impl Source for Checkpoint {
             pace.keep(key.len() + value.len());
         }
         Ok(())
+    }
+}
+
+impl Source for OfflineState {
+    fn position(&self) -> (u64, u64, u64) {
+        (self.index(), self.term(), self.put_count())
+    }
+
+    fn membership(&self) -> (Vec<(PeerInfo, bool)>, u64) {
+        self.members()
+    }
+
+    fn each_row(&self, put: &mut PutRow<'_>) -> io::Result<()> {
+        self.for_each_row(put)
     }
 }
 

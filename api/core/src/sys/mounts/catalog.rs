@@ -11,9 +11,7 @@ use strongroom_kit::{
 
 use crate::state::catalog::catalog;
 use crate::{
-    state::{
-            mounts::{ENGINE_VERSION, Mount},
-    },
+    state::mounts::{ENGINE_VERSION, Mount},
     sys::{At, Sys, Table},
 };
 
