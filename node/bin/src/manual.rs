@@ -2,11 +2,10 @@
 
 use std::{fs, path::PathBuf};
 
-use clap::{Args, ValueEnum};
+use clap::{Args, Command, ValueEnum};
 use clap_complete::{generate, shells};
-use strongroom_cli::{Context, Failure, options::Run, words::for_people};
+use strongroom_cli::{Context, Failure, words::for_people};
 
-use super::commands::definition;
 use crate::version::VERSION_LINE;
 
 /// Shells that can complete commands.
@@ -25,15 +24,8 @@ pub(crate) struct Completion {
     shell: Shell,
 }
 
-impl Run for Completion {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        cx.print(&self.script())
-    }
-}
-
 impl Completion {
-    fn script(&self) -> String {
-        let mut commands = definition();
+    pub(crate) fn script(&self, mut commands: Command) -> String {
         let name = commands.get_name().to_owned();
         let mut script = Vec::new();
         match self.shell {
@@ -65,9 +57,9 @@ pub(crate) struct Man {
     directory: PathBuf,
 }
 
-impl Run for Man {
-    fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let pages = pages();
+impl Man {
+    pub(crate) fn write(self, commands: Command, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let pages = pages(commands);
         for (name, text) in &pages {
             let path = self.directory.join(name);
             fs::write(&path, text).map_err(|error| {
@@ -80,8 +72,7 @@ impl Run for Man {
 }
 
 /// Every page's file name and text.
-fn pages() -> Vec<(String, String)> {
-    let mut commands = definition();
+fn pages(mut commands: Command) -> Vec<(String, String)> {
     commands.build();
     let mut pages = Vec::new();
     let mut open = vec![commands];
@@ -103,6 +94,7 @@ fn pages() -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::definition;
 
     #[test]
     fn flags_have_one_dash() {
@@ -111,11 +103,11 @@ mod tests {
             (Shell::Fish, "-o output-curl-string"),
             (Shell::Zsh, "'-output-curl-string["),
         ] {
-            let script = Completion { shell }.script();
+            let script = Completion { shell }.script(definition());
             assert!(script.contains(wanted));
             assert!(!script.contains("--output-curl-string"));
         }
-        let pages = pages();
+        let pages = pages(definition());
         let (_, text) = pages
             .iter()
             .find(|(name, _)| name == "strongroom-kv-metadata-get.1")

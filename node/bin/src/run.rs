@@ -8,10 +8,7 @@ use std::io::{IsTerminal as _, Read, Write};
 use clap::{FromArgMatches as _, error::ErrorKind};
 use strongroom_base::environment::Environment;
 use strongroom_cli::{
-    Context, Failure,
-    options::{Run as _, ServerOptions},
-    output::Format,
-    words,
+    Context, Failure, connection::ServerOptions, options::Run as _, output::Format, words,
 };
 use strongroom_server::process::hsm_helper;
 

@@ -21,7 +21,8 @@ use zeroize::Zeroizing;
 
 pub(super) use self::settings::{switch, timeout};
 use self::{preview::Preview, settings::Settings};
-use super::{Failure, options::ServerOptions, token};
+use super::{Failure, token};
+use crate::connection::ServerOptions;
 
 const NAMESPACE: HeaderName = HeaderName::from_static("x-vault-namespace");
 const WRAP_TTL: HeaderName = HeaderName::from_static("x-vault-wrap-ttl");

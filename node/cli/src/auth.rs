@@ -8,8 +8,9 @@ use super::{
     logical::sanitize,
     login,
     mounts::{self, Changes, Kind, Listing, NewMount, OldMount, Route},
-    options::{OnServer, Run, WithFormat, duration, given},
+    options::{OnServer, Run, WithFormat, given},
 };
+use crate::flag_values::duration;
 
 /// `auth …`.
 #[derive(Subcommand)]

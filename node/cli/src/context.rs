@@ -1,27 +1,15 @@
-//! What a command works with, and how it fails.
+//! What a command works with.
 
 use std::io::{Read, Write};
 
 use strongroom_base::environment::Environment;
 use zeroize::Zeroizing;
 
-use super::{api::Api, options::ServerOptions, output::Format};
+use super::{api::Api, output::Format};
+use crate::{Failure, connection::ServerOptions};
 
 /// Longest token, password or share taken from standard input, bytes.
 pub(crate) const MAX_SECRET: u64 = 64 << 10;
-
-/// Why a command did not succeed.
-#[derive(Debug)]
-pub enum Failure {
-    /// The command line or something on this machine: exit code 1.
-    Local(String),
-    /// The server, or the way to it: exit code 2.
-    Remote(String),
-    /// `-output-curl-string` or `-output-policy`: printed, exit code 0.
-    Shown(String),
-    /// All is said already.
-    Quiet(u8),
-}
 
 /// What a command works with, and the flags that it shares with others.
 pub struct Context<'a> {

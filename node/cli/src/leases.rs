@@ -7,9 +7,10 @@ use serde_json::json;
 use super::{
     Context, Failure,
     logical::sanitize,
-    options::{OnServer, Run, WithFormat, duration, given},
+    options::{OnServer, Run, WithFormat, given},
     secret,
 };
+use crate::flag_values::duration;
 
 /// `lease …`.
 #[derive(Subcommand)]

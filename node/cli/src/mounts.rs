@@ -11,10 +11,11 @@ use super::{
     Context, Failure,
     api::Api,
     logical::sanitize,
-    options::{duration, given, key_value},
+    options::given,
     output::{Format, Ordered, plain, table},
     secret,
 };
+use crate::flag_values::{duration, key_value};
 
 /// Between two questions whether a move has ended.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -7,10 +7,11 @@ use serde_json::{Map, Value, json};
 use super::{
     Context, Failure,
     logical::{self, or_nothing, sanitize},
-    options::{OnServer, Run, WithField, WithFormat, key_value},
+    options::{OnServer, Run, WithField, WithFormat},
     output::{Format, plain, table},
     secret,
 };
+use crate::flag_values::key_value;
 
 const FOLDER: &str = "sys/namespaces";
 

@@ -18,11 +18,8 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{
-    Context, Failure,
-    api::Api,
-    options::{Run, key_value},
-};
+use super::{Context, Failure, api::Api, options::Run};
+use crate::flag_values::key_value;
 
 const POLL: Duration = Duration::from_millis(500);
 
@@ -37,7 +34,7 @@ pub struct Replace {
     #[arg(long, value_name = "COMMAND")]
     stop: String,
     /// How long to wait for the cluster at each step.
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = super::options::parsed_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::flag_values::parsed_duration)]
     wait: Duration,
     /// The node_id of a member, and that of its successor.
     #[arg(value_name = "OLD=NEW", required = true, value_parser = key_value)]

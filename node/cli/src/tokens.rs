@@ -8,10 +8,11 @@ use serde_json::{Value, json};
 use super::{
     Context, Failure,
     logical::sanitize,
-    options::{OnServer, Run, WithField, WithFormat, duration, given, key_value, parsed_duration},
+    options::{OnServer, Run, WithField, WithFormat, given},
     output::{Format, plain},
     secret,
 };
+use crate::flag_values::{duration, key_value, parsed_duration};
 
 /// `token …`.
 #[derive(Subcommand)]

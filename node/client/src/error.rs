@@ -2,7 +2,8 @@
 
 use std::{error::Error, io};
 
-use super::{MAX_BODY, MAX_REDIRECTS, TlsError, tls};
+use super::{TlsError, tls};
+use crate::limits::{MAX_BODY, MAX_REDIRECTS};
 
 /// Why there is no response. After `Broken`, `Timeout` and `TooLarge` the server may have executed the request.
 #[derive(Debug, thiserror::Error)]

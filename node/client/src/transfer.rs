@@ -18,7 +18,8 @@ use hyper::body::Frame;
 use reqwest::Body;
 use tokio::{io::AsyncReadExt as _, sync::mpsc::Receiver};
 
-use super::{Client, ClientError, MAX_REDIRECTS, collect, parse};
+use crate::limits::MAX_REDIRECTS;
+use crate::{Client, ClientError, client::parse, transport::collect};
 
 /// Bytes read from a file at a time.
 const PIECE: usize = 256 << 10;

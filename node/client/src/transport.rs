@@ -14,7 +14,8 @@ use reqwest::{
 };
 use url::Url;
 
-use super::{ClientError, MAX_BODY, Proxies, TlsParameters};
+use super::{ClientError, Proxies, TlsParameters};
+use crate::limits::MAX_BODY;
 
 /// What stands for the Unix socket in URLs, as in Vault.
 pub const SOCKET_ADDRESS: &str = "http://localhost";

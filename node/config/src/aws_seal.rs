@@ -5,9 +5,9 @@
 use super::{
     CloudKey, Seal,
     cloud_seal::CloudReader,
-    seal::Reader,
     setting::{Setting, settings},
 };
+use crate::{AwsKey, seal_reader::Reader};
 
 settings! {
     table:
@@ -37,16 +37,6 @@ settings! {
 }
 
 const TOKEN_FILE_VARIABLE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
-
-/// A key in AWS KMS.
-#[derive(Debug, PartialEq)]
-pub struct AwsKey {
-    /// Key ID, alias, or the ARN of either.
-    pub id: String,
-    pub region: Option<String>,
-    /// The role to assume with the credentials that the chain finds.
-    pub role_arn: Option<String>,
-}
 
 pub(super) fn check(reader: Reader<'_>) -> Option<Seal> {
     let mut cloud = CloudReader::new(reader);

@@ -7,9 +7,9 @@ use strongroom_cloud::azure::Cloud;
 use super::{
     CloudKey, Seal,
     cloud_seal::CloudReader,
-    seal::Reader,
     setting::{Setting, settings},
 };
+use crate::{AzureKey, seal_reader::Reader};
 
 settings! {
     table:
@@ -29,18 +29,6 @@ settings! {
     RESOURCE = Setting::described("resource", "Key Vault's, such as `vault.azure.net`").plain_env(&["AZURE_AD_RESOURCE"]);
     /// URL to send requests to
     ENDPOINT = Setting::described("endpoint", "`https://VAULT_NAME.RESOURCE`");
-}
-
-/// A key in Azure Key Vault. Names are in lower case, because Azure ignores case.
-#[derive(Debug, PartialEq)]
-pub struct AzureKey {
-    /// `https://NAME.vault.azure.net`.
-    pub vault_url: String,
-    pub name: String,
-    /// The audience of tokens: `https://vault.azure.net`.
-    pub resource: String,
-    /// The URL of Entra ID.
-    pub authority: &'static str,
 }
 
 pub(super) fn check(reader: Reader<'_>) -> Option<Seal> {

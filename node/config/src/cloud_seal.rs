@@ -6,63 +6,17 @@
 
 use std::{path::Path, sync::Arc};
 
-use strongroom_base::environment::Environment;
 use strongroom_kit::{Secret, encoding, remote::is_loopback};
-use strongroom_seal::config::KeptBy;
 use url::Url;
 
-use super::{
-    AwsKey, AzureKey, GoogleKey, Seal,
-    seal::{Reader, secret_file},
-    setting::Setting,
+use super::{Seal, setting::Setting};
+use crate::{
+    CloudKey, CloudSeal,
+    seal_reader::{Reader, secret_file},
 };
 
 /// The longest name of a key, in bytes. With its version it must fit the 255 of a seal record.
 const MAX_NAME: usize = 220;
-
-/// A seal in a cloud's key service.
-#[derive(Debug, PartialEq)]
-pub struct CloudSeal {
-    pub key: CloudKey,
-    /// Replaces the service's URL. No slash at the end.
-    pub endpoint: Option<String>,
-    /// The stanza's credentials, as the variables that the credential chains read. `None` hides the process's variable.
-    pub variables: Vec<(&'static str, Option<Secret>)>,
-}
-
-#[derive(Debug, PartialEq)]
-pub enum CloudKey {
-    Aws(AwsKey),
-    Google(GoogleKey),
-    Azure(AzureKey),
-}
-
-impl CloudSeal {
-    pub fn kind(&self) -> KeptBy {
-        match self.key {
-            CloudKey::Aws(_) => KeptBy::AwsKms,
-            CloudKey::Google(_) => KeptBy::GcpCkms,
-            CloudKey::Azure(_) => KeptBy::AzureKeyVault,
-        }
-    }
-
-    /// The configured key. Without the endpoint: nodes may reach the service in different ways.
-    pub fn key_name(&self) -> String {
-        match &self.key {
-            CloudKey::Aws(key) => key.id.clone(),
-            CloudKey::Google(key) => format!("projects/{}/{}", key.project, key.path),
-            CloudKey::Azure(key) => format!("{}/keys/{}", key.vault_url, key.name),
-        }
-    }
-
-    /// An environment variable, as this seal's credential chain sees it.
-    pub fn variable(&self, name: &str) -> Option<String> {
-        match self.variables.iter().find(|(own, _)| *own == name) {
-            Some((_, value)) => value.as_ref().map(|value| value.reveal().to_owned()),
-            None => Environment::process().get(name),
-        }
-    }
-}
 
 /// Reads the settings of a cloud seal.
 pub(super) struct CloudReader<'a> {

@@ -5,9 +5,9 @@
 use super::{
     CloudKey, Seal,
     cloud_seal::CloudReader,
-    seal::Reader,
     setting::{Setting, settings},
 };
+use crate::{GoogleKey, seal_reader::Reader};
 
 settings! {
     table:
@@ -27,15 +27,6 @@ settings! {
 }
 
 const KNOWN: &[(&str, &str)] = &[("user_agent", "the user agent is always `strongroom`")];
-
-/// A key in Google Cloud KMS.
-#[derive(Debug, PartialEq)]
-pub struct GoogleKey {
-    /// ID or number.
-    pub project: String,
-    /// `locations/L/keyRings/R/cryptoKeys/K`.
-    pub path: String,
-}
 
 pub(super) fn check(reader: Reader<'_>) -> Option<Seal> {
     let mut cloud = CloudReader::new(reader);

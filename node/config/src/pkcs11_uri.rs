@@ -9,16 +9,13 @@
 use percent_encoding::percent_decode_str;
 use zeroize::Zeroizing;
 
-use super::{
-    seal::{self, Reader},
-    setting::Setting,
-};
+use super::{pkcs11_settings as settings, seal_reader::Reader, setting::Setting};
 
 type Assignment = (Setting, Zeroizing<String>);
 
 /// Puts the settings that `uri` stands for into the stanza; one that is there already is then set twice.
 pub(super) fn expand(reader: &mut Reader<'_>) {
-    let Some(uri) = reader.secret(seal::URI) else {
+    let Some(uri) = reader.secret(settings::URI) else {
         return;
     };
     match parse(&uri.value) {
@@ -58,19 +55,19 @@ fn setting(attribute: &str) -> Result<Option<Assignment>, &'static str> {
     }
     let bytes: Zeroizing<Vec<u8>> = Zeroizing::new(percent_decode_str(value).collect());
     if name == "id" {
-        return Ok(Some((seal::KEY_ID, hex::encode(&*bytes).into())));
+        return Ok(Some((settings::KEY_ID, hex::encode(&*bytes).into())));
     }
     let text = std::str::from_utf8(&bytes).map_err(|_| "has a value that is not UTF-8")?;
     let (setting, prefix, text) = match name {
-        "token" => (seal::TOKEN_LABEL, "", text),
-        "serial" => (seal::SERIAL, "", text),
-        "manufacturer" => (seal::TOKEN_MANUFACTURER, "", text),
-        "model" => (seal::TOKEN_MODEL, "", text),
-        "slot-id" => (seal::SLOT, "", text),
-        "object" => (seal::KEY_LABEL, "", text),
-        "module-path" => (seal::LIB, "", text),
-        "pin-value" => (seal::PIN, "string://", text),
-        "pin-source" => (seal::PIN, "file://", pin_path(text)?),
+        "token" => (settings::TOKEN_LABEL, "", text),
+        "serial" => (settings::SERIAL, "", text),
+        "manufacturer" => (settings::TOKEN_MANUFACTURER, "", text),
+        "model" => (settings::TOKEN_MODEL, "", text),
+        "slot-id" => (settings::SLOT, "", text),
+        "object" => (settings::KEY_LABEL, "", text),
+        "module-path" => (settings::LIB, "", text),
+        "pin-value" => (settings::PIN, "string://", text),
+        "pin-source" => (settings::PIN, "file://", pin_path(text)?),
         // Keys of two kinds under one label are refused in any case.
         "type" if matches!(text, "secret-key" | "private" | "public") => return Ok(None),
         _ => {

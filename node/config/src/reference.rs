@@ -6,9 +6,9 @@ use std::{any::Any, fmt::Debug, path::Path, time::Duration};
 use strongroom_base::environment::Environment;
 
 use super::{
-    aws_seal, azure_seal, check, entropy, google_seal, kms, listener, log,
+    aws_seal, azure_seal, check, entropy, google_seal, kms, listener, log, pkcs11_settings,
     report::Report,
-    seal, seals,
+    seals,
     setting::{Described, Setting},
     static_seal, storage, syntax, telemetry, transit_seal, unix_listener,
 };
@@ -30,7 +30,7 @@ fn stanzas() -> Vec<(&'static str, &'static str, Vec<Row>)> {
         ("`storage \"raft\"`", "storage \"raft\" {@}", storage::table()),
         ("`retry_join`", "storage \"raft\" {\nretry_join {@}\n}", storage::retry_join_table()),
         ("Common `seal` settings", "seal \"shamir\" {@}", seals::table()),
-        ("`seal \"pkcs11\"`", "seal \"pkcs11\" {@}", seal::table()),
+        ("`seal \"pkcs11\"`", "seal \"pkcs11\" {@}", pkcs11_settings::table()),
         ("`kms_library \"pkcs11\"`", "kms_library \"pkcs11\" {@}", kms::table()),
         ("`entropy \"seal\"`", "entropy \"seal\" {@}", entropy::table()),
         ("`seal \"static\"`", "seal \"static\" {@}", static_seal::table()),

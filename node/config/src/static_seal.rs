@@ -12,10 +12,8 @@ use strongroom_kit::encoding;
 use strongroom_seal::hsm::StaticKey;
 use zeroize::Zeroizing;
 
-use super::{
-    seal::{Reader, secret_file},
-    setting::{Setting, settings},
-};
+use super::setting::{Setting, settings};
+use crate::seal_reader::{Reader, secret_file};
 
 settings! {
     table:

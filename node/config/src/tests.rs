@@ -5,8 +5,12 @@ use std::{
     time::Duration,
 };
 
+use ipnet::IpNet;
 use proptest::prelude::*;
 use strongroom_base::environment::Environment;
+use strongroom_core::{ForwardedFor, MetricsAccess, mounts::LeaseLimits};
+use strongroom_raft::SnapshotOptions;
+use strongroom_telemetry::log_file::LogFileOptions;
 
 use super::*;
 

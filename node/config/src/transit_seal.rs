@@ -13,10 +13,10 @@ use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
 use super::{
-    seal::{Reader, secret_file},
     section::Located,
     setting::{Setting, settings},
 };
+use crate::seal_reader::{Reader, secret_file};
 
 settings! {
     table:

@@ -10,10 +10,7 @@ use strongroom_client::{Client, ClientSettings, Pem, Proxies, SOCKET_ADDRESS, Tl
 use zeroize::Zeroizing;
 
 use super::{NAMESPACE, Preview, WRAP_TTL};
-use crate::{
-    Failure,
-    options::{ServerOptions, parsed_duration},
-};
+use crate::{Failure, connection::ServerOptions, flag_values::parsed_duration};
 
 const DEFAULT_ADDRESS: &str = "https://127.0.0.1:8200";
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -32,8 +32,9 @@ use super::{
     Context, Failure,
     api::{Api, ApiError},
     monitor::{self, LOG_FORMATS},
-    options::{Run, parsed_duration},
+    options::Run,
 };
+use crate::flag_values::parsed_duration;
 
 /// Largest file of a bundle, bytes. A target that reaches it is no longer captured.
 const MAX_FILE: usize = 64 << 20;

@@ -2,6 +2,7 @@
 
 mod checks;
 mod credential;
+mod flags;
 mod session;
 mod site;
 mod status;
@@ -10,7 +11,7 @@ mod switchover;
 
 use clap::Subcommand;
 
-use self::{status::Status, switchover::Switchover};
+use self::{flags::Switchover, status::Status};
 use super::{
     Context, Failure,
     options::{OnServer, Run, WithFormat},

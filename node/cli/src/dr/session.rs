@@ -22,9 +22,9 @@ use zeroize::Zeroizing;
 use super::{
     checks::{self, Findings},
     credential,
+    flags::Switchover,
     site::{self, ELECTION, Error, Site, retry},
     steps,
-    switchover::Switchover,
 };
 use crate::Context;
 

@@ -9,8 +9,9 @@ use super::{Named, Place, nothing_at, path_heading, read, section};
 use crate::{
     Context, Failure,
     api::Api,
+    flag_values::{duration, key_value},
     logical::{deleted, written},
-    options::{OnServer, Run, WithFormat, duration, given, key_value},
+    options::{OnServer, Run, WithFormat, given},
     output::Format,
     secret,
 };

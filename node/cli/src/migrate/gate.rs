@@ -13,13 +13,10 @@ use serde_json::{Value, json};
 
 use super::{
     Error, Migration,
-    mfa::{ENFORCEMENTS, TOTP},
+    mfa::{ENFORCEMENTS, GATE, TOTP},
     mounts::TOKEN_STORE,
     server::{Object, field},
 };
-
-/// Name of the enforcement and of its method.
-pub(super) const NAME: &str = "strongroom-migrate";
 
 #[derive(Default)]
 pub(super) struct Gate {
@@ -83,7 +80,7 @@ impl Migration {
 
     /// Accessors of the target's auth methods that are blocked.
     pub(super) fn blocked(&mut self) -> Result<BTreeSet<String>, Error> {
-        let gate = self.target.read(&format!("{ENFORCEMENTS}{NAME}"))?;
+        let gate = self.target.read(&format!("{ENFORCEMENTS}{GATE}"))?;
         field(&gate.unwrap_or_default(), "auth_method_accessors")
     }
 
@@ -106,11 +103,11 @@ impl Migration {
         if !accessors.is_empty() {
             return self.block(accessors);
         }
-        let path = format!("{ENFORCEMENTS}{NAME}");
+        let path = format!("{ENFORCEMENTS}{GATE}");
         if self.target.read(&path)?.is_some() {
             self.target.delete(&path)?;
         }
-        match self.method_named(NAME)? {
+        match self.method_named(GATE)? {
             Some((id, _)) => self.target.delete(&format!("{TOTP}/{id}")),
             None => Ok(()),
         }
@@ -120,15 +117,15 @@ impl Migration {
         if self.blocked()? == accessors {
             return Ok(());
         }
-        let id: String = match self.method_named(NAME)? {
+        let id: String = match self.method_named(GATE)? {
             Some((id, _)) => id,
             None => {
-                let method = json!({"method_name": NAME, "issuer": NAME});
+                let method = json!({"method_name": GATE, "issuer": GATE});
                 field(&self.target.exchange(TOTP, method)?, "method_id")?
             }
         };
         self.target.write(
-            &format!("{ENFORCEMENTS}{NAME}"),
+            &format!("{ENFORCEMENTS}{GATE}"),
             json!({"mfa_method_ids": [id], "auth_method_accessors": accessors}),
         )
     }

@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::{
-    Error, Migration, auth, gate,
+    Error, Migration, auth,
     identity::Directory,
     server::{Object, field, pick},
     settings::is_same,
 };
 
+/// Name of the enforcement that blocks logins during a migration, and of its method.
+pub(super) const GATE: &str = "strongroom-migrate";
 pub(super) const ENFORCEMENTS: &str = "identity/mfa/login-enforcement/";
 pub(super) const TOTP: &str = "identity/mfa/method/totp";
 const METHODS: &str = "identity/mfa/method/";
@@ -49,7 +51,7 @@ impl Migration {
     fn mfa_method(&mut self, path: &str, id: &str) -> Result<(), Error> {
         let method = self.source.need(path)?;
         let name: String = field(&method, "name")?;
-        if name == gate::NAME {
+        if name == GATE {
             return Err(Error::Refused(
                 "it belongs to an unfinished migration to the source".to_owned(),
             ));
@@ -98,7 +100,7 @@ impl Migration {
             directory
                 .mfa_groups
                 .extend(enforcement.groups.iter().cloned());
-            if name != gate::NAME && self.step(&path, |this| this.enforce(&path, &enforcement))? {
+            if name != GATE && self.step(&path, |this| this.enforce(&path, &enforcement))? {
                 continue;
             }
             let covered = self.auth.iter().filter(|(accessor, mount)| {

@@ -40,9 +40,10 @@ use self::{
 use super::{
     Context, Failure,
     api::Api,
-    options::{Run, ServerOptions},
+    options::Run,
     output::{self, Format},
 };
+use crate::connection::ServerOptions;
 
 /// Exit code: it ran to its end, and something has not moved.
 const INCOMPLETE: u8 = 3;

@@ -10,6 +10,7 @@ use http::HeaderValue;
 use strongroom_base::errors::chain;
 
 use super::*;
+use crate::SOCKET_ADDRESS;
 
 /// A port of this test that refuses connections: bound, and not listening. It is free again when the socket is dropped.
 fn closed_port() -> (tokio::net::TcpSocket, String) {
