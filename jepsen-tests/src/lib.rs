@@ -28,6 +28,7 @@ pub mod cluster;
 pub mod config;
 pub mod disk;
 pub mod dr;
+mod estate;
 pub mod fixture;
 pub mod haproxy;
 pub mod history;

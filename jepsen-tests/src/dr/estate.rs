@@ -5,7 +5,7 @@ use std::thread;
 use serde_json::json;
 
 use super::{Sites, operation_token, wait_healthy};
-use crate::{Options, fixture, run};
+use crate::{Options, estate, run};
 
 /// The only checks that may fail on the promoted cluster.
 const SITE_SPECIFIC: [&str; 6] = [
@@ -43,14 +43,14 @@ fn check_after(transfer: Transfer) -> Result<(), String> {
         key_made_before: true,
     };
     let mut sites = Sites::prepare(&options, |_| None);
-    fixture::configure_for_estate(&mut sites.primary);
-    fixture::configure_for_estate(&mut sites.secondary);
+    estate::configure(&mut sites.primary);
+    estate::configure(&mut sites.secondary);
     sites.bring_up();
     let state = sites.primary.dir().join("estate.json");
     if matches!(transfer, Transfer::Stream) {
         sites.replicate();
     }
-    let shares = fixture::fill_estate(&sites.primary, &state);
+    let shares = estate::fill(&sites.primary, &state);
     if matches!(transfer, Transfer::FirstCopy) {
         sites.replicate();
     }
@@ -66,7 +66,7 @@ fn check_after(transfer: Transfer) -> Result<(), String> {
     promoted.start_node(1);
     wait_healthy(promoted);
 
-    let report = fixture::estate_report(promoted, &state);
+    let report = estate::report(promoted, &state);
     promoted.assert_no_panics();
     let failures = report.lines().filter_map(|line| line.strip_prefix("FAIL "));
     let mut failed = failures.filter_map(|line| line.split(": ").next());

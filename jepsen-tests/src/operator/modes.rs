@@ -1,8 +1,6 @@
-//! Seal wrap modes: the requests that change them, and leaving direct mode when a change of seals waits for that.
+//! Seal wrap modes, and the requests that change them.
 
 use serde_json::{Value, json};
-
-use super::site::Site;
 
 pub(super) const MODES: [&str; 3] = ["envelope", "direct", "direct-uncached"];
 
@@ -19,21 +17,4 @@ pub(super) fn requests(mode: &str) -> Vec<(String, Value)> {
         )
     };
     vec![default, tune("direct"), tune("uncached"), tune("transit")]
-}
-
-/// Does what `waits_for` asks of an operator. The caller polls, so a request that fails is sent again.
-pub(super) fn leave_direct_mode_if_asked(site: &Site) {
-    let status = site.get(1, "sys/sealwrap/rewrap").unwrap_or_default();
-    let waits_for = status["data"]["waits_for"].as_str().unwrap_or_default();
-    if !waits_for.contains("direct seal wrap") {
-        return;
-    }
-    for (path, body) in requests("envelope") {
-        let settings = site.get(1, &path).unwrap_or_default();
-        let mut fields = body.as_object().unwrap().iter();
-        if fields.any(|(name, value)| settings["data"][name] != *value) {
-            println!("    {path}: envelope, for the change of seals");
-            site.call(1, "POST", &path, Some(&body));
-        }
-    }
 }

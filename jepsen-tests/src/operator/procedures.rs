@@ -182,7 +182,7 @@ impl Operator {
             return Ok(());
         }
         self.site.wait("the new key to take over", |site| {
-            modes::leave_direct_mode_if_asked(site);
+            site.leave_direct_mode_if_asked();
             let keys = site.keys(1)?;
             let mut active = keys.iter().filter(|key| key.is_active);
             match active.find(|key| !site.seals.uses(&key.kind, &key.label)) {

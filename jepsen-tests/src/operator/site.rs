@@ -303,7 +303,7 @@ impl Site {
                     site.enter_shares(node, false);
                 }
             }
-            modes::leave_direct_mode_if_asked(site);
+            site.leave_direct_mode_if_asked();
             site.destroy_keys(1);
             let rewrap = site.get(1, "sys/sealwrap/rewrap")?;
             if rewrap["data"]["fully_wrapped"] != true {
@@ -317,6 +317,23 @@ impl Site {
                 None => Ok(()),
             }
         })
+    }
+
+    /// Does what `waits_for` asks of an operator. The caller polls, so a request that fails is sent again.
+    pub(super) fn leave_direct_mode_if_asked(&self) {
+        let status = self.get(1, "sys/sealwrap/rewrap").unwrap_or_default();
+        let waits_for = status["data"]["waits_for"].as_str().unwrap_or_default();
+        if !waits_for.contains("direct seal wrap") {
+            return;
+        }
+        for (path, body) in modes::requests("envelope") {
+            let settings = self.get(1, &path).unwrap_or_default();
+            let mut fields = body.as_object().unwrap().iter();
+            if fields.any(|(name, value)| settings["data"][name] != *value) {
+                println!("    {path}: envelope, for the change of seals");
+                self.call(1, "POST", &path, Some(&body));
+            }
+        }
     }
 
     /// Has the running nodes forget the static keys and disabled seals that were dropped from their configuration.

@@ -13,7 +13,7 @@ use std::{
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::Value;
 
-use super::planted::Saboteur;
+use super::{bugs::Saboteur, request::Request};
 use crate::client::{Client, RequestError, Response, Session};
 
 /// What is known of an operation.
@@ -122,44 +122,6 @@ impl Journal {
         recent
             .filter(|event| event.start > since && event.outcome == Outcome::Ok)
             .count()
-    }
-}
-
-/// What is sent.
-#[derive(Clone, Debug)]
-pub(super) struct Request {
-    pub(super) method: &'static str,
-    /// Behind `/v1/`.
-    pub(super) path: String,
-    pub(super) body: Option<Value>,
-    /// Instead of the root token.
-    pub(super) token: Option<String>,
-    pub(super) header: Option<(&'static str, &'static str)>,
-}
-
-impl Request {
-    pub(super) fn new(method: &'static str, path: impl Into<String>) -> Self {
-        Self {
-            method,
-            path: path.into(),
-            body: None,
-            token: None,
-            header: None,
-        }
-    }
-
-    pub(super) fn put(path: impl Into<String>, body: Value) -> Self {
-        Self {
-            body: Some(body),
-            ..Self::new("PUT", path)
-        }
-    }
-
-    pub(super) fn by(self, token: &str) -> Self {
-        Self {
-            token: Some(token.to_owned()),
-            ..self
-        }
     }
 }
 

@@ -22,50 +22,17 @@ use serde_json::{Value, json};
 
 use super::{
     PATIENCE, Plan,
+    bugs::ServerBug,
     caller::{Journal, seconds},
+    fault_kinds::{Fault, MAX_SKEW},
     name,
-    planted::ServerBug,
     testbed::{Syncs, Testbed},
     workloads::Running,
 };
 use crate::{bit_flip::flip_a_bit, disk, machine::wait_for, network::Partition, verdict::Window};
 
-/// The farthest that a clock is off, minutes.
-pub(super) const MAX_SKEW: i8 = 60;
 /// Those that can come on top of any other.
 const SECOND: [Fault; 4] = [Fault::Kill, Fault::Pause, Fault::Partition, Fault::Clock];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub(super) enum Fault {
-    /// SIGKILL of a minority, a majority or all
-    Kill,
-    /// SIGSTOP
-    Pause,
-    /// SIGTERM
-    Stop,
-    /// A node comes back with an empty disk
-    Wipe,
-    /// Halves, a bridge, a ring, one way only (needs root)
-    Partition,
-    /// HSMs fail, hang, are slow or vanish, also while a node starts
-    Hsm,
-    /// Wall clocks jump, or flicker, by up to an hour
-    Clock,
-    /// A new barrier key, root key or cluster CA; rewrap
-    Rotate,
-    /// A new key in the HSM, by a rolling restart; rewrap
-    SealKey,
-    /// Every node is replaced by a new machine, one after the other
-    Replace,
-    /// A disk is nearly or wholly full (needs root)
-    DiskFull,
-    /// A node's syncs hang, are slow or fail
-    Sync,
-    /// A bit flips in a node's files
-    BitFlip,
-    /// A minority, a majority or all lose what they have not synced (needs root)
-    Power,
-}
 
 /// What was done, and whether clients must be served in spite of it.
 type Done = (String, bool);

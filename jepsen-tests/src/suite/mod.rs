@@ -7,10 +7,13 @@
 //!   machine it takes longer.
 //! - A run that breaks off is still checked and reported, and is never valid.
 
+mod bugs;
 mod caller;
+mod fault_kinds;
 mod faults;
 mod planted;
 mod report;
+mod request;
 mod testbed;
 mod workloads;
 
@@ -30,7 +33,8 @@ use rand::RngExt as _;
 
 use self::{
     caller::{Caller, Journal},
-    faults::{Fault, Nemesis},
+    fault_kinds::Fault,
+    faults::Nemesis,
     testbed::Testbed,
     workloads::{Kind, Running},
 };
@@ -65,7 +69,7 @@ pub struct Plan {
     #[arg(long)]
     out: Option<PathBuf>,
     #[arg(skip)]
-    bug: Option<planted::ServerBug>,
+    bug: Option<bugs::ServerBug>,
 }
 
 impl Plan {
@@ -153,7 +157,7 @@ fn start_clients<'a>(
         let phase = period * at / workloads.len() as u32;
         for node in 0..=bed.cluster.len() {
             let (mut client, spare) = (bed.client(node), bed.spare.clone());
-            if only_reads && plan.bug == Some(planted::ServerBug::LocalReads) {
+            if only_reads && plan.bug == Some(bugs::ServerBug::LocalReads) {
                 client = client.with_header("X-Strongroom-Consistency", "stale");
             }
             seed = seed.wrapping_add(1);

@@ -3,41 +3,20 @@
 //! Most sit between a workload and a real cluster, and make that look like a server with the bug. One seeded client does a
 //! fixed number of steps, so speed plays no part. Two more show only under a fault, and so test the nemesis too.
 
-use std::{collections::HashMap, path::PathBuf, time::Duration};
-
-use serde_json::json;
+use std::{path::PathBuf, time::Duration};
 
 use super::{
     PATIENCE, Plan,
-    caller::{Caller, Journal, Request},
-    faults::Fault,
+    bugs::{Bug, Saboteur, ServerBug},
+    caller::{Caller, Journal},
+    fault_kinds::Fault,
     name,
     testbed::Testbed,
     workloads::{Anomaly, Kind, Running},
 };
-use crate::{RequestError, Response};
 
 /// Steps within which a bug must be found.
 const STEPS: usize = 1000;
-
-/// What happens to every second operation of one kind.
-#[derive(Clone, Copy, Debug)]
-enum Bug {
-    /// Acknowledged, and not carried out.
-    Dropped,
-    /// Answered as the same request was before.
-    Cached,
-    /// Carried out twice.
-    Repeated,
-    /// Carried out, and said to be refused.
-    Denied,
-    /// Carried out whatever its check-and-set says.
-    Unconditional,
-    /// Carried out with another key.
-    Misrouted,
-    /// Its lease does not end when it should.
-    Immortal,
-}
 
 #[rustfmt::skip]
 const BUGS: [(Kind, &str, Bug, Anomaly); 20] = [
@@ -64,15 +43,6 @@ const BUGS: [(Kind, &str, Bug, Anomaly); 20] = [
     (Kind::Expiry,   "issue",   Bug::Immortal,      Anomaly::Leaked),
 ];
 
-/// What makes the real server wrong.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ServerBug {
-    /// Its syncs do nothing. `kill -9` cannot find that: the kernel writes what a dead process has left.
-    NoSyncs,
-    /// It reads without asking the leader, as it does for clients that allow it.
-    LocalReads,
-}
-
 /// Plants every bug, prints what was found, and says whether all were.
 #[must_use]
 pub fn all_are_found(out: Option<PathBuf>) -> bool {
@@ -86,12 +56,7 @@ pub fn all_are_found(out: Option<PathBuf>) -> bool {
             bed.client(1).with_timeout(PATIENCE),
             0,
         );
-        caller.saboteur = Some(Saboteur {
-            f,
-            bug,
-            strikes: false,
-            cache: HashMap::new(),
-        });
+        caller.saboteur = Some(Saboteur::new(f, bug));
         let found = (0..STEPS).any(|_| {
             workload.step(&mut caller);
             if kind == Kind::Expiry {
@@ -131,55 +96,4 @@ pub fn all_are_found(out: Option<PathBuf>) -> bool {
         println!("{}  {what}", if *found { "found " } else { "MISSED" });
     }
     results.iter().all(|(found, _)| *found)
-}
-
-/// Stands between a client and the cluster.
-pub(super) struct Saboteur {
-    f: &'static str,
-    bug: Bug,
-    strikes: bool,
-    cache: HashMap<String, Response>,
-}
-
-impl Saboteur {
-    pub(super) fn pass_on(
-        &mut self,
-        f: &str,
-        mut request: Request,
-        mut send: impl FnMut(&Request) -> Result<Response, RequestError>,
-    ) -> Result<Response, RequestError> {
-        self.strikes ^= f == self.f;
-        if f != self.f || !self.strikes {
-            return send(&request);
-        }
-        let empty = |status| Response {
-            status,
-            headers: Vec::new(),
-            body: Vec::new(),
-        };
-        match self.bug {
-            Bug::Dropped => Ok(empty(204)),
-            Bug::Cached => Ok(self
-                .cache
-                .entry(format!("{request:?}"))
-                .or_insert(send(&request)?)
-                .clone()),
-            Bug::Repeated => send(&request).and_then(|_| send(&request)),
-            Bug::Denied => send(&request).map(|_| empty(400)),
-            Bug::Unconditional => {
-                request.body.as_mut().unwrap()["options"] = json!({});
-                send(&request)
-            }
-            Bug::Misrouted => {
-                request.path.push('0');
-                send(&request)
-            }
-            Bug::Immortal => {
-                let answer = send(&request)?;
-                let renewal = json!({"lease_id": answer.json()["lease_id"], "increment": "100h"});
-                send(&Request::put("sys/leases/renew", renewal))?;
-                Ok(answer)
-            }
-        }
-    }
 }

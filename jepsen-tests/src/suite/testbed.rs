@@ -20,7 +20,7 @@ use std::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{PATIENCE, faults::Fault};
+use super::{PATIENCE, fault_kinds::Fault};
 use crate::{
     Client, Cluster, Options,
     chaos::Chaos,

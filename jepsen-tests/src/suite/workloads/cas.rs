@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use super::{Anomaly, Finding, STEPS_PER_KEY, Workload, answered, check_versions};
 use crate::suite::{
-    caller::{Caller, Event, Request},
+    caller::{Caller, Event},
+    request::Request,
     testbed::Testbed,
 };
 

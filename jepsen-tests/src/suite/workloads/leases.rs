@@ -18,8 +18,9 @@ use crate::{
     machine::{free_port, program},
     process::Process,
     suite::{
-        caller::{Caller, Event, Request, done, says},
-        faults::MAX_SKEW,
+        caller::{Caller, Event, done, says},
+        fault_kinds::MAX_SKEW,
+        request::Request,
         testbed::Testbed,
     },
 };

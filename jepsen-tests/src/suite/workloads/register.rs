@@ -6,7 +6,8 @@ use super::{Anomaly, Finding, STEPS_PER_KEY, Workload};
 use crate::{
     history::{ABSENT, Action, Op},
     suite::{
-        caller::{Caller, Event, Outcome, Request, done},
+        caller::{Caller, Event, Outcome, done},
+        request::Request,
         testbed::Testbed,
     },
     verdict::{self, Verdict},

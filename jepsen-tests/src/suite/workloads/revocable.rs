@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::{Anomaly, Finding, Pool, Workload, answered};
 use crate::suite::{
-    caller::{Caller, Event, Request, done, says},
+    caller::{Caller, Event, done, says},
+    request::Request,
     testbed::Testbed,
 };
 

@@ -4,7 +4,8 @@ use serde_json::json;
 
 use super::{Anomaly, Finding, STEPS_PER_KEY, Workload, answered};
 use crate::suite::{
-    caller::{Caller, Event, Request, done},
+    caller::{Caller, Event, done},
+    request::Request,
     testbed::Testbed,
 };
 

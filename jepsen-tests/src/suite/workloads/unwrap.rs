@@ -4,7 +4,10 @@
 use serde_json::json;
 
 use super::{Anomaly, Finding, Pool, Workload, answered};
-use crate::suite::caller::{Caller, Event, Outcome, Request, done, says};
+use crate::suite::{
+    caller::{Caller, Event, Outcome, done, says},
+    request::Request,
+};
 
 #[derive(Default)]
 pub(super) struct Unwrap(Pool);

@@ -1,0 +1,63 @@
+//! Runs `node/tests/estate`, which creates and checks every kind of record. Its `state` file has what the clients hold.
+
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use serde_json::Value;
+
+use crate::{
+    cli,
+    cluster::Cluster,
+    hsm::{PIN, TOKEN_LABEL},
+    machine::{in_repository, program, softhsm_module},
+};
+
+/// Runs the checks of the estate, and panics if one fails.
+pub(crate) fn check(cluster: &Cluster, state: &Path) {
+    let status = command(cluster, "check", state).status().expect("python3");
+    assert!(status.success(), "estate check has failed");
+}
+
+/// Runs the checks of the estate, and returns a line for each failure and one with the counts.
+pub(crate) fn report(cluster: &Cluster, state: &Path) -> String {
+    let mut check = command(cluster, "check", state);
+    let output = check.stderr(Stdio::inherit()).output().expect("python3");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Creates every kind of record. That replaces the recovery shares; returns the new ones.
+pub(crate) fn fill(cluster: &Cluster, state: &Path) -> Value {
+    let status = command(cluster, "fill", state).status().expect("python3");
+    assert!(status.success(), "estate fill has failed");
+    let text = fs::read(state).expect("the estate's state");
+    serde_json::from_slice::<Value>(&text).expect("JSON")["recovery_keys"].take()
+}
+
+fn command(cluster: &Cluster, action: &str, state: &Path) -> Command {
+    let mut command = cli::clean(&program("python3", "python3"));
+    command
+        .arg("-B")
+        .arg(in_repository("node/tests/estate"))
+        .arg(action)
+        .arg(state)
+        .env("VAULT_ADDR", cluster.url(1))
+        .env("VAULT_CACERT", &cluster.tls().ca_file)
+        .env("VAULT_TOKEN", cluster.root_token().expect("a root token"))
+        .env("ESTATE_RECOVERY_KEYS", cluster.recovery_keys().join(","))
+        .env("ESTATE_HSM_TOKEN", TOKEN_LABEL)
+        .env("ESTATE_HSM_PIN", PIN);
+    command
+}
+
+/// Lets node 1 generate seal keys and use managed keys.
+pub(crate) fn configure(cluster: &mut Cluster) {
+    let module = softhsm_module().display().to_string();
+    cluster.configure(1, |config| {
+        config.generate_key = true;
+        config.extra =
+            format!("kms_library \"pkcs11\" {{\n  name = \"hsm\"\n  library = \"{module}\"\n}}");
+    });
+}
