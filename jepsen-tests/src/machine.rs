@@ -8,15 +8,17 @@ use std::{
         unix::net::{SocketAddr, UnixDatagram},
     },
     path::{Path, PathBuf},
-    sync::Mutex,
+    sync::{LazyLock, Mutex},
     thread,
     time::{Duration, Instant},
 };
 
 use rustix::fs::{FlockOperation, flock};
 
-/// Clusters that run at the same time: they wait more than they work. `.config/nextest.toml` names the tests that run alone.
-const AT_ONCE: usize = 2;
+/// Clusters that run at the same time: one for each core, and at least two, since they wait more than they work.
+/// `.config/nextest.toml` names the tests that run alone.
+static AT_ONCE: LazyLock<usize> =
+    LazyLock::new(|| thread::available_parallelism().map_or(2, |cores| cores.get().max(2)));
 
 /// Held while a cluster runs; the kernel releases it with the process.
 #[derive(Debug)]
@@ -25,7 +27,7 @@ pub struct Turn {
 }
 
 impl Turn {
-    /// Waits until fewer than [`AT_ONCE`] clusters of this user run on this machine.
+    /// Waits until fewer than `AT_ONCE` clusters of this user run on this machine.
     #[must_use]
     pub fn wait() -> Self {
         let uid = rustix::process::getuid().as_raw();
@@ -37,7 +39,7 @@ impl Turn {
             locked.is_ok().then_some(Self { _file: file })
         };
         wait_for("other clusters to end", Duration::from_secs(7200), || {
-            (0..AT_ONCE).find_map(take)
+            (0..*AT_ONCE).find_map(take)
         })
     }
 }
