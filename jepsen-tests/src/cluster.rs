@@ -142,10 +142,12 @@ impl Cluster {
             .flat_map(|network| (1..=network.nodes()).map(|node| network.address(node).into()))
             .collect();
         let tls = tls.unwrap_or_else(|| Tls::make(dir.path(), &addresses));
-        let golden = Token::make(&dir.path().join("hsm-golden"));
-        if options.key_made_before {
-            golden.make_key(KEY_LABEL, "5352");
-        }
+        let golden = dir.path().join("hsm-golden");
+        let golden = if options.key_made_before {
+            Token::with_seal_key(&golden)
+        } else {
+            Token::make(&golden)
+        };
         fs::create_dir_all(dir.path().join("home")).expect("home directory");
         let mut cluster = Self {
             nodes: Vec::new(),
@@ -192,8 +194,21 @@ impl Cluster {
     pub fn initialized(nodes: usize, binary: &str) -> Self {
         let mut cluster = Self::start(nodes, binary);
         cluster.init();
+        cluster.request_joins();
         cluster.wait_all();
         cluster
+    }
+
+    /// Asks every other node to join node 1 now, which saves the pause between two rounds of `retry_join`.
+    fn request_joins(&self) {
+        let ca = fs::read_to_string(&self.tls.ca_file).expect("the CA's certificate");
+        let body = json!({ "leader_api_addr": self.url(1), "leader_ca_cert": ca });
+        for number in 2..=self.nodes.len() {
+            // If this fails, `retry_join` still joins the node.
+            let _ = self
+                .anonymous(number)
+                .request("PUT", "/v1/sys/storage/raft/join", Some(&body));
+        }
     }
 
     /// Starts the nodes that were prepared, initialises the cluster, and waits until all vote.

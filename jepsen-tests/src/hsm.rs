@@ -4,11 +4,13 @@
 //! - No two processes share a token directory: SoftHSM truncates the token at each login, so a `kill -9` at the wrong
 //!   moment, or a second start in it, destroys the token for all (its issue #757).
 //! - A node that was killed gets its copy back from the golden one before it starts again.
+//! - Within a test, every golden token has its own serial number and key. Different tests may have the same.
 
 use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
+    sync::atomic::{AtomicUsize, Ordering},
 };
 
 use crate::machine::{program, softhsm_module};
@@ -45,6 +47,41 @@ impl Token {
             PIN,
         ]);
         token.run(&mut command);
+        token
+    }
+
+    /// A token with the seal key. `dir` must not exist.
+    ///
+    /// The tests of one nextest run share prepared tokens: the nth call in each process copies the nth of them.
+    pub(crate) fn with_seal_key(dir: &Path) -> Self {
+        static CALLS: AtomicUsize = AtomicUsize::new(0);
+        let Ok(run) = std::env::var("NEXTEST_RUN_ID") else {
+            return Self::make_with_seal_key(dir);
+        };
+        let number = CALLS.fetch_add(1, Ordering::Relaxed);
+        let all = std::env::temp_dir().join(format!("strongroom-tokens-{run}"));
+        Self::copy_prepared(&all.join(number.to_string()), dir)
+    }
+
+    fn make_with_seal_key(dir: &Path) -> Self {
+        let token = Self::make(dir);
+        token.make_key(KEY_LABEL, "5352");
+        token
+    }
+
+    /// Copies the token files in `prepared`, after making them if nobody has.
+    fn copy_prepared(prepared: &Path, dir: &Path) -> Self {
+        if !prepared.exists() {
+            let parent = prepared.parent().expect("a parent directory");
+            fs::create_dir_all(parent).expect("directory of prepared tokens");
+            let scratch = tempfile::tempdir_in(parent).expect("temporary directory");
+            let made = Self::make_with_seal_key(scratch.path());
+            // Atomic, and it fails if another process was faster: nobody sees half a token.
+            let moved = fs::rename(made.objects(), prepared);
+            assert!(prepared.exists(), "{}: {moved:?}", prepared.display());
+        }
+        let token = Self::describe(dir);
+        copy_dir(prepared, &token.objects());
         token
     }
 
@@ -264,6 +301,24 @@ fn has_empty_file(dir: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tests_that_race_for_a_prepared_token_get_the_same_and_the_next_one_differs() {
+        let dir = tempfile::tempdir().unwrap();
+        let slots = |prepared: &str, copy: &str| {
+            let token = Token::copy_prepared(&dir.path().join(prepared), &dir.path().join(copy));
+            assert_eq!(token.count_keys(KEY_LABEL), 1);
+            // With the serial number.
+            token.describe_slots()
+        };
+        let (first, second) = std::thread::scope(|scope| {
+            let first = scope.spawn(|| slots("all/0", "a"));
+            let second = slots("all/0", "b");
+            (first.join().unwrap(), second)
+        });
+        assert_eq!(first, second);
+        assert_ne!(first, slots("all/1", "c"));
+    }
 
     #[test]
     fn a_copy_holds_the_golden_token_and_an_outage_hides_it() {
