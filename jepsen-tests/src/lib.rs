@@ -6,7 +6,7 @@
 //! Invariants
 //! - Nothing here links to the server: all that a test can see is what a client, an operator or a thief can see.
 //! - Servers listen on 127.0.0.1, or in network namespaces of their own, and end with the [`Cluster`] that started them, also when a test panics.
-//! - Two clusters at a time on a machine, whatever runs the tests: two cores do not carry more without false alarms.
+//! - One cluster for each core at a time (at least two), whatever runs the tests: more would cause false alarms.
 //!
 //! The harness panics at the first surprise of its own (no SoftHSM, no free port): a test that cannot be set up has
 //! failed, and must not look as if it had passed.
@@ -20,6 +20,7 @@
 
 pub mod backup;
 pub mod bit_flip;
+pub mod cases;
 pub mod chaos;
 pub mod cli;
 pub mod client;

@@ -5,8 +5,6 @@ use std::thread;
 use serde_json::json;
 use strongroom_jepsen_tests::{Client, Cluster, logs::STARTING};
 
-use crate::BINARY;
-
 struct Case {
     what: &'static str,
     method: &'static str,
@@ -199,9 +197,7 @@ fn check(client: &Client, case: &Case, problems: &mut Vec<String>) {
     }
 }
 
-#[test]
-fn gets_the_answers_clients_know() {
-    let mut cluster = Cluster::initialized(3, BINARY);
+pub(crate) fn gets_the_answers_clients_know(cluster: &mut Cluster) {
     assert_eq!(
         cluster
             .client(1)

@@ -4,6 +4,7 @@ use std::{
     io::{ErrorKind, Read, Write},
     net::{Shutdown, TcpStream},
     os::unix::net::UnixStream,
+    path::Path,
     sync::Arc,
     time::Duration,
 };
@@ -19,17 +20,28 @@ const HEALTH: &[u8] = b"HEAD /v1/sys/health HTTP/1.1\r\nHost: a\r\n\r\n";
 /// The client preface and an empty SETTINGS frame.
 const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// One node whose two listeners have `settings`.
-fn node(settings: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(&Options {
+fn prepare() -> Cluster {
+    Cluster::prepare(&Options {
         binary: BINARY.into(),
         nodes: 1,
         key_made_before: true,
-    });
+    })
+}
+
+fn unix_listener(socket: &Path, settings: &str) -> String {
+    format!(
+        "listener \"unix\" {{\naddress = \"{}\"\n{settings}\n}}\n",
+        socket.display()
+    )
+}
+
+/// One node whose two listeners have `settings`.
+fn node(settings: &str) -> Cluster {
+    let mut cluster = prepare();
     let socket = cluster.dir().join("api.sock");
     cluster.configure(1, |config| {
         config.listener_extra = settings.to_owned();
-        config.extra = format!("listener \"unix\" {{\naddress = {socket:?}\n{settings}\n}}");
+        config.extra = unix_listener(&socket, settings);
     });
     cluster.bring_up();
     cluster
@@ -44,7 +56,11 @@ fn tls(cluster: &Cluster) -> StreamOwned<ClientConnection, TcpStream> {
 }
 
 fn unix(cluster: &Cluster) -> UnixStream {
-    let stream = UnixStream::connect(cluster.dir().join("api.sock")).unwrap();
+    connect(&cluster.dir().join("api.sock"))
+}
+
+fn connect(socket: &Path) -> UnixStream {
+    let stream = UnixStream::connect(socket).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream
 }
@@ -149,13 +165,21 @@ fn a_crowded_listener_closes_idle_connections_early() {
 
 #[test]
 fn read_and_write_timeouts_end_a_stalled_request() {
-    for (setting, begins) in [("read", "HTTP/1.1 400"), ("write", "")] {
-        let cluster = node(&format!(
-            r#"http_{setting}_timeout = "8s" max_request_duration = "10m""#
-        ));
-        let request = head(&cluster, "PUT /v1/sys/policy/a", 100);
-        let response = until_closed(send(unix(&cluster), request.as_bytes()));
-        assert_eq!(response.get(..12).unwrap_or_default(), begins);
+    let mut cluster = prepare();
+    let [reading, writing] = ["read", "write"].map(|setting| {
+        let socket = cluster.dir().join(format!("{setting}.sock"));
+        let settings = format!(r#"http_{setting}_timeout = "8s" max_request_duration = "10m""#);
+        cluster.configure(1, |config| {
+            config.extra += &unix_listener(&socket, &settings)
+        });
+        socket
+    });
+    cluster.bring_up();
+    let request = head(&cluster, "PUT /v1/sys/policy/a", 100);
+    // Both at once, so that the timeouts run together.
+    let stalled = [reading, writing].map(|socket| send(connect(&socket), request.as_bytes()));
+    for (stream, begins) in stalled.into_iter().zip(["HTTP/1.1 400", ""]) {
+        assert_eq!(until_closed(stream).get(..12).unwrap_or_default(), begins);
     }
 }
 

@@ -4,11 +4,7 @@ use std::path::Path;
 
 use strongroom_jepsen_tests::{Cluster, logs::STARTING};
 
-use crate::BINARY;
-
-#[test]
-fn an_application_with_hvac() {
-    let mut cluster = Cluster::initialized(3, BINARY);
+pub(crate) fn an_application_with_hvac(cluster: &mut Cluster) {
     let script = Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap())
         .join("../tests/blackbox/hvac_application.py");
     for node in [cluster.leader(), cluster.follower()] {

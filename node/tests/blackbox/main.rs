@@ -1,7 +1,7 @@
 //! The real binary, three times on loopback with a software HSM each, seen from outside: by HTTP, by the command lines
 //! `strongroom` and `bao`, by hvac, and by whoever steals the disks.
 //!
-//! One module per theme. Every test that needs a cluster starts its own; the harness lets two run at a time.
+//! One module per theme. A test starts its own cluster, which cases that inject no fault may share (`run_cases!`).
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -61,6 +61,7 @@ mod seal_proof;
 mod seal_report;
 mod seals;
 mod service;
+mod shared_cluster;
 mod snapshot;
 mod snapshots;
 mod starting;

@@ -14,6 +14,7 @@ use strongroom_jepsen_tests::{
     cluster::{read, write},
     dr::Sites,
     machine::wait_for,
+    run_cases,
 };
 
 use crate::{BINARY, feature_level::at_level_one, recovery::list_peers};
@@ -143,17 +144,31 @@ fn assert_kept(dir: &Path, files: &BTreeSet<PathBuf>) {
 }
 
 #[test]
-fn a_second_schedule_with_the_same_files_is_refused() {
-    let (cluster, dir) = start();
-    let link = cluster.dir().join("link");
+fn schedules_in_separate_directories_of_one_node() {
+    let mut cluster = Cluster::initialized(1, BINARY);
+    run_cases!(
+        cluster,
+        [
+            a_second_schedule_with_the_same_files_is_refused,
+            a_file_with_a_future_name_does_not_displace_the_new_snapshot,
+            files_of_unknown_origin_are_kept_and_stop_no_other_deletion,
+            // Last: it leaves a schedule that runs every second.
+            a_schedule_keeps_the_files_of_another_also_after_that_is_deleted,
+        ]
+    );
+}
+
+fn a_second_schedule_with_the_same_files_is_refused(cluster: &mut Cluster) {
+    let dir = new_directory(cluster, "first");
+    let link = cluster.dir().join("link-to-first");
     symlink(&dir, &link).unwrap();
-    schedule(&cluster, "daily", &dir, "24h", 30);
+    schedule(cluster, "first", &dir, "24h", 30);
     let doubled_slash = PathBuf::from(format!("/{}", dir.display()));
     for spelling in [&dir, &dir.join("."), &doubled_slash, &link] {
-        let status = try_schedule(&cluster, "often", spelling, "1s", 2);
+        let status = try_schedule(cluster, "second", spelling, "1s", 2);
         assert_eq!(status, 400, "{spelling:?}");
     }
-    schedule(&cluster, "daily", &link, "24h", 31);
+    schedule(cluster, "first", &link, "24h", 31);
 }
 
 /// The link is created after both schedules were accepted.
@@ -170,12 +185,10 @@ fn share_a_directory(cluster: &Cluster) -> (PathBuf, BTreeSet<PathBuf>, Value) {
     (dir, daily, status)
 }
 
-#[test]
-fn a_schedule_keeps_the_files_of_another_also_after_that_is_deleted() {
-    let (cluster, _) = start();
-    let (dir, daily, status) = share_a_directory(&cluster);
+fn a_schedule_keeps_the_files_of_another_also_after_that_is_deleted(cluster: &mut Cluster) {
+    let (dir, daily, status) = share_a_directory(cluster);
     assert_eq!(status["last_snapshot_error"], "");
-    unschedule(&cluster, "daily");
+    unschedule(cluster, "daily");
     let own = &snapshots(&dir) - &daily;
     wait_deleted(&dir, &own);
     assert_kept(&dir, &daily);
@@ -269,33 +282,31 @@ fn a_schedule_keeps_the_files_from_before_a_quorum_recovery() {
     assert_kept(&dir, &history);
 }
 
-#[test]
-fn a_file_with_a_future_name_does_not_displace_the_new_snapshot() {
-    let (cluster, dir) = start();
+fn a_file_with_a_future_name_does_not_displace_the_new_snapshot(cluster: &mut Cluster) {
+    let dir = new_directory(cluster, "future");
     let future = dir.join(format!("vault-snapshot-{FUTURE_MS}000000.snap"));
-    save(&cluster, &future);
-    schedule(&cluster, "daily", &dir, "24h", 1);
-    let new = first_snapshot(&cluster, "daily");
+    save(cluster, &future);
+    schedule(cluster, "future", &dir, "24h", 1);
+    let new = first_snapshot(cluster, "future");
     assert_eq!(snapshots(&dir), BTreeSet::from([new]));
 }
 
-#[test]
-fn files_of_unknown_origin_are_kept_and_stop_no_other_deletion() {
-    let (cluster, dir) = start();
+fn files_of_unknown_origin_are_kept_and_stop_no_other_deletion(cluster: &mut Cluster) {
+    let dir = new_directory(cluster, "unknown");
     let named = |number: u8| dir.join(format!("vault-snapshot-160000000000{number}000000.snap"));
     let by_date = dir.join("vault-snapshot-20260131.snap");
-    save(&cluster, &by_date);
-    save(&cluster, &named(1));
+    save(cluster, &by_date);
+    save(cluster, &named(1));
     fs::write(named(0), "a pointer to archived data").unwrap();
     fs::write(named(2), [7; 4096]).unwrap();
     fs::create_dir(named(3)).unwrap();
     symlink(&by_date, named(4)).unwrap();
 
-    schedule(&cluster, "daily", &dir, "24h", 1);
-    let new = first_snapshot(&cluster, "daily");
+    schedule(cluster, "unknown", &dir, "24h", 1);
+    let new = first_snapshot(cluster, "unknown");
     let kept = BTreeSet::from([by_date, named(0), named(2), named(3), named(4), new]);
     assert_eq!(snapshots(&dir), kept);
-    let status = data(&cluster, &format!("{AUTO}/status/daily"));
+    let status = data(cluster, &format!("{AUTO}/status/unknown"));
     let error = status["last_snapshot_error"].as_str().unwrap();
     assert!(
         error.contains("1600000000002000000.snap is kept"),

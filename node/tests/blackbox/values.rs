@@ -3,8 +3,6 @@
 use serde_json::{Value, json};
 use strongroom_jepsen_tests::{Client, Cluster, Response, logs::STARTING};
 
-use crate::BINARY;
-
 /// Writes `body` as it is and gives the answer of a read through another node.
 fn through(writer: &Client, reader: &Client, path: &str, body: &str) -> Response {
     let path = format!("/v1/{path}");
@@ -15,9 +13,7 @@ fn through(writer: &Client, reader: &Client, path: &str, body: &str) -> Response
     reader.request("GET", &path, None).unwrap().expect(200)
 }
 
-#[test]
-fn come_back_as_they_were_written() {
-    let mut cluster = Cluster::initialized(3, BINARY);
+pub(crate) fn come_back_as_they_were_written(cluster: &mut Cluster) {
     let (follower, leader) = (cluster.follower(), cluster.leader());
     let (writer, reader) = (cluster.client(follower), cluster.client(leader));
     for (mount, seal_wrap) in [("plain", false), ("wrapped", true)] {
