@@ -2,7 +2,10 @@
 //!
 //! A case injects no fault, and uses mounts, names and directories that no other case of the test uses.
 
-use std::panic::{self, AssertUnwindSafe};
+use std::{
+    panic::{self, AssertUnwindSafe},
+    time::Instant,
+};
 
 /// A name, and a function that panics if the case fails.
 pub type Case<T> = (&'static str, fn(&mut T));
@@ -15,17 +18,18 @@ macro_rules! run_cases {
     };
 }
 
-/// Runs every case, also after one has failed, and prints the result of each.
+/// Runs every case, also after one has failed, and prints the result and the duration of each.
 ///
 /// # Panics
 /// If a case has failed. The payload is the list of their names.
 pub fn run<T>(shared: &mut T, cases: &[Case<T>]) {
     let mut failed = Vec::new();
     for (name, case) in cases {
-        if panic::catch_unwind(AssertUnwindSafe(|| case(shared))).is_ok() {
-            eprintln!("case {name}: ok");
-        } else {
-            eprintln!("case {name}: FAILED");
+        let began = Instant::now();
+        let passed = panic::catch_unwind(AssertUnwindSafe(|| case(shared))).is_ok();
+        let result = if passed { "ok" } else { "FAILED" };
+        eprintln!("case {name}: {result} in {:.1?}", began.elapsed());
+        if !passed {
             failed.push(*name);
         }
     }
