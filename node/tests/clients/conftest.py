@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 from cluster import HSM, MODULE, Api, Cluster, run
-from servers import free_port, running, stand_in
+from servers import dev_server, free_port, running, stand_in
 
 CONTROL = os.environ.get("STRONGROOM_TEST_CONTROL") == "1"
 
@@ -30,27 +30,6 @@ def pytest_terminal_summary(terminalreporter):
         terminalreporter.write_line(f"Terraform: {len(passed - failed)} of {len(passed | failed)} resource types passed")
 
 
-class ClientCluster(Cluster):
-    """A cluster whose HSM also holds the key pair `signing`, for managed keys."""
-
-    def __init__(self, home, env):
-        super().__init__(home)
-        self.env = env
-
-    def node(self, name, **raft):
-        node = super().node(name, **raft)
-        node.env |= self.env
-        config = node.home / "node.json"
-        config.write_text(json.dumps(json.loads(config.read_text()) | {"kms_library": {"pkcs11": {"name": "hsm", "library": MODULE}}}))
-        return node
-
-    def start(self):
-        super().start()
-        login = f"--module {MODULE} --token-label {HSM['token_label']} --login --pin {HSM['pin']}"
-        run(f"pkcs11-tool {login} --keypairgen --key-type EC:prime256v1 --label signing --id 51", self.nodes[0].home)
-        self.replicate_keys()
-
-
 def no_egress(mock):
     """Azure's endpoints cannot be configured. With this environment, a server that called one would reach the mock, which is no proxy."""
     return {"HTTPS_PROXY": mock, "NO_PROXY": "127.0.0.1,localhost", "AWS_EC2_METADATA_DISABLED": "true"}
@@ -58,11 +37,8 @@ def no_egress(mock):
 
 @contextmanager
 def vault_dev_server(binary, mock):
-    port = free_port()
-    token = f"root-{port}"
-    command = [binary, "server", "-dev", "-dev-no-store-token", f"-dev-root-token-id={token}", f"-dev-listen-address=127.0.0.1:{port}"]
-    with running(command, port, "Root Token:", no_egress(mock)):
-        yield Api(f"http://127.0.0.1:{port}", token)
+    with dev_server(binary, no_egress(mock)) as vault:
+        yield Api(vault.address, vault.token)
 
 
 @pytest.fixture(scope="session")
@@ -98,9 +74,13 @@ def server(request, tmp_path_factory, mock):
         with vault_dev_server(request.getfixturevalue("vault_binary"), mock) as vault:
             yield vault
         return
-    cluster = ClientCluster(tmp_path_factory.mktemp("cluster"), no_egress(mock))
+    cluster = Cluster(tmp_path_factory.mktemp("cluster"), env=no_egress(mock), kms_library={"pkcs11": {"name": "hsm", "library": MODULE}})
     try:
         cluster.start()
+        # The key pair `signing` is for managed keys.
+        login = f"--module {MODULE} --token-label {HSM['token_label']} --login --pin {HSM['pin']}"
+        run(f"pkcs11-tool {login} --keypairgen --key-type EC:prime256v1 --label signing --id 51", cluster.nodes[0].home)
+        cluster.replicate_keys()
         yield cluster
     finally:
         cluster.stop()

@@ -19,17 +19,12 @@ DISABLED = "path disabled in replication DR secondary mode"
 @pytest.fixture
 def sites(tmp_path):
     """Two initialized clusters. The first has a secret in a seal-wrapped mount."""
-    nodes = [Node(tmp_path / name, seal={"pkcs11": HSM}).make_token() for name in ("east", "west")]
     # These listeners trust a proxy, so by default they accept no shares without a token.
-    file = nodes[1].home / "node.json"
-    config = json.loads(file.read_text())
-    config["listener"]["tcp"]["disable_unauthed_generate_root_endpoints"] = False
-    file.write_text(json.dumps(config))
+    listeners = {"east": {}, "west": {"disable_unauthed_generate_root_endpoints": False}}
+    nodes = [Node(tmp_path / name, listener=listener, seal={"pkcs11": HSM}) for name, listener in listeners.items()]
     try:
         for node in nodes:
-            init = node.start().write("sys/init", recovery_shares=1, recovery_threshold=1)
-            node.token, node.share = init["root_token"], init["recovery_keys"][0]
-            wait_for(node.serves)
+            node.make_token().start().initialise()
         nodes[0].write("sys/mounts/kv", type="kv", seal_wrap=True)
         nodes[0].write("kv/app", password="replicated")
         yield SimpleNamespace(primary=nodes[0], secondary=nodes[1])

@@ -7,8 +7,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-import requests
-from servers import free_port, listens, wait_for
+from servers import Server, Vault, free_port, listens, make_certificates, spawn, wait_for
 
 REPO = Path(__file__).resolve().parents[3]
 MODULE = "/usr/lib/softhsm/libsofthsm2.so"
@@ -19,14 +18,11 @@ def run(command, home):
     subprocess.run(command.split(), cwd=home, env={**os.environ, "SOFTHSM2_CONF": f"{home}/hsm.conf"}, check=True, capture_output=True)
 
 
-class Api:
+class Api(Vault):
     """For what tests need beforehand, and check afterwards."""
 
-    def __init__(self, address, token="", ca=True):
-        self.address, self.token, self.ca = address, token, ca
-
     def http(self, method, path, **more):
-        return requests.request(method, self.address + path, verify=self.ca, timeout=90, allow_redirects=False, **more)
+        return super().http(method, path, allow_redirects=False, **more)
 
     def form(self, path, fields, headers=(), **more):
         """As if a page had sent it."""
@@ -37,12 +33,6 @@ class Api:
         assert answer.ok, f"{method} {path}: {answer.status_code} {answer.text}"
         return answer.json() if answer.content else None
 
-    def read(self, path):
-        return self.ask("GET", path)["data"]
-
-    def write(self, path, /, **body):
-        return self.ask("POST", path, body)
-
     def token_for(self, name, rights):
         """A token that has `default` and these rights: capabilities, with spaces between them, by path."""
         rules = [f'path "{path}" {{ capabilities = {json.dumps(may.split())} }}' for path, may in rights.items()]
@@ -50,32 +40,22 @@ class Api:
         return self.write("auth/token/create", policies=[name], ttl="1h")["auth"]["client_token"]
 
 
-class Node(Api):
-    def __init__(self, home, tls=None, raft=(), listener=(), **settings):
-        self.home, self.name, self.port, self.process = home, home.name, free_port(), None
-        self.env = {"SOFTHSM2_CONF": f"{home}/hsm.conf"}
-        super().__init__(f"{'https' if tls else 'http'}://127.0.0.1:{self.port}", ca=f"{tls}/ca" if tls else True)
-        listener = dict(listener) | ({"tls_cert_file": f"{tls}/cert", "tls_key_file": f"{tls}/key"} if tls else {"tls_disable": True})
+class Node(Server, Api):
+    """With the console and a SoftHSM, behind a load balancer. It can be killed and started again."""
+
+    def __init__(self, home, tls=None, raft=(), listener=(), env=(), **settings):
         balancer = {"x_forwarded_for_authorized_addrs": "127.0.0.1", "x_forwarded_for_client_cert_header": "Client-Cert"}
-        settings |= {
-            "listener": {"tcp": {"address": f"127.0.0.1:{self.port}", **listener, **balancer}},
-            "storage": {"raft": {"path": f"{home}/data", "node_id": self.name, **dict(raft)}},
-            "api_addr": self.address, "cluster_addr": f"https://127.0.0.1:{self.port + 1}",
-            "cluster_name": "bank", "disable_mlock": True, "ui": True,
-        }
-        for folder in ("data", "tokens"):
-            (home / folder).mkdir(0o700, parents=True)
+        super().__init__(home, tls, raft, dict(listener) | balancer, cluster_name="bank", ui=True, **settings)
+        self.process, self.env = None, {"SOFTHSM2_CONF": f"{home}/hsm.conf", **dict(env)}
+        (home / "tokens").mkdir(0o700)
         (home / "hsm.conf").write_text(f"directories.tokendir = {home}/tokens\nlog.level = ERROR\n")
-        (home / "node.json").write_text(json.dumps(settings))
 
     def make_token(self):
         run(f"softhsm2-util --init-token --free --label tests --so-pin 87654321 --pin {HSM['pin']}", self.home)
         return self
 
     def start(self):
-        with open(self.home / "log", "ab") as log:
-            command = [os.environ["STRONGROOM_BIN"], "server", f"-config={self.home}/node.json"]
-            self.process = subprocess.Popen(command, cwd=self.home, stdout=log, stderr=log, env=self.env)
+        self.process = spawn(self.command("server"), self.home / "log", self.env, cwd=self.home)
         wait_for(lambda: self.process.poll() is not None or (listens(self.port) and self.http("GET", "/v1/sys/init").ok))
         assert self.process.poll() is None, (self.home / "log").read_text()
         return self
@@ -84,9 +64,7 @@ class Node(Api):
         return self.http("GET", "/v1/sys/health?standbyok=true").ok
 
     def initialise(self):
-        keys = self.write("sys/init", recovery_shares=1, recovery_threshold=1)
-        self.token, self.share = keys["root_token"], keys["recovery_keys"][0]
-        wait_for(self.serves)
+        wait_for(self.init().serves)
         return self
 
     def kill(self):
@@ -97,15 +75,13 @@ class Node(Api):
 
 
 class Cluster(Api):
-    def __init__(self, home):
-        self.home, self.port, self.nodes, self.balancer = home, free_port(), [], None
+    def __init__(self, home, **options):
+        """`options` are for every Node."""
+        self.home, self.options, self.port, self.nodes, self.balancer = home, options, free_port(), [], None
         super().__init__(f"https://127.0.0.1:{self.port}", ca=f"{home}/ca")
 
     def start(self):
-        make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
-        run(f"{make} -subj /CN=CA -keyout ca-key -out ca -addext keyUsage=keyCertSign", self.home)
-        leaf = "-addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
-        run(f"{make} -subj /CN=node -keyout key -out cert -CA ca -CAkey ca-key {leaf}", self.home)
+        make_certificates(self.home)
         shutil.copy(self.home / "key", self.home / "cert.key")
         self.token = self.node("node-1").make_token().start().initialise().token
         self.nodes[0].write("sys/storage/raft/autopilot/configuration", server_stabilization_time="1s")
@@ -120,8 +96,7 @@ class Cluster(Api):
         config = (REPO / "deploy/haproxy/haproxy.cfg").read_text()
         config = config.replace("\nbackend nodes\n", "\nbackend nodes\n    timeout connect 20s\n    timeout check 20s\n    stats uri /balancer\n")
         (self.home / "haproxy.cfg").write_text(re.sub(r" inter \w+", " inter 20s", config))
-        with open(self.home / "haproxy.log", "wb") as log:
-            self.balancer = subprocess.Popen(["/usr/sbin/haproxy", "-db", "-f", self.home / "haproxy.cfg"], env=env, stderr=log)
+        self.balancer = spawn(["/usr/sbin/haproxy", "-db", "-f", self.home / "haproxy.cfg"], self.home / "haproxy.log", env)
         wait_for(lambda: listens(self.port))
         self.heal()
 
@@ -129,7 +104,7 @@ class Cluster(Api):
         # The browser competes for the processors.
         raft["performance_multiplier"] = 4
         raft["retry_join"] = [{"leader_api_addr": node.address, "leader_ca_cert_file": self.ca} for node in self.nodes]
-        self.nodes.append(Node(self.home / name, self.home, raft, seal={"pkcs11": HSM}))
+        self.nodes.append(Node(self.home / name, self.home, raft, seal={"pkcs11": HSM}, **self.options))
         self.nodes[-1].token = self.token
         return self.nodes[-1]
 

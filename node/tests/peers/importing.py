@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 import requests
-from servers import Vault, dev_server, free_port, running, wait_for
+from servers import Server, Vault, dev_server, wait_for
 
 PROGRAMS = {"vault": "STRONGROOM_TEST_VAULT", "openbao": "STRONGROOM_TEST_BAO"}
 
@@ -33,32 +33,17 @@ def raft_server(product, settings="", env=None):
     program = os.environ.get(PROGRAMS[product])
     if not program:
         pytest.skip(f"{PROGRAMS[product]} is not set")
-    port = free_port()
-    address = f"http://127.0.0.1:{port}"
     with TemporaryDirectory() as home:
-        config = Path(home, "server.hcl")
-        config.write_text(f"""
-            {"disable_mlock = true" if product == "vault" else ""}
-            api_addr = "{address}"
-            cluster_addr = "https://127.0.0.1:{port + 1}"
-            storage "raft" {{
-              path = "{home}"
-              node_id = "one"
-              performance_multiplier = 1
-            }}
-            listener "tcp" {{
-              address = "127.0.0.1:{port}"
-              tls_disable = true
-            }}
-            {settings}""")
-        with running([program, "server", f"-config={config}"], port, "server started", env) as log:
-            source = Source(address, "", log)
+        mlock = True if product == "vault" else None
+        server = Server(Path(home, "one"), raft={"performance_multiplier": 1}, hcl=settings, program=program, disable_mlock=mlock)
+        with server.started("server started", env):
+            source = Source(server.address, "", server.log)
             kind = "recovery" if re.search(r'\bseal\s+"', settings) else "secret"
             keys = source.write("sys/init", **{f"{kind}_shares": 3, f"{kind}_threshold": 2})
             source.product, source.token, source.shares = product, keys["root_token"], (keys.get("keys_base64") or [])[1:]
             for share in source.shares:
                 source.write("sys/unseal", key=share)
-            wait_for(lambda: requests.get(f"{address}/v1/sys/health", timeout=60).status_code == 200)
+            wait_for(lambda: source.http("GET", "/v1/sys/health").status_code == 200)
             yield source
 
 

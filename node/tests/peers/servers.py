@@ -1,4 +1,4 @@
-"""Servers for tests, each on a loopback port and for as long as a `with` lasts."""
+"""The launcher of the Python tests: servers on loopback ports, each for as long as a `with` lasts."""
 
 import json
 import os
@@ -46,13 +46,17 @@ def wait_for(condition):
         time.sleep(0.05)
 
 
+def spawn(command, log, env=None, cwd=None):
+    with open(log, "ab") as out:
+        return subprocess.Popen(command, stdout=out, stderr=out, env=env, cwd=cwd)
+
+
 @contextmanager
 def running(command, port, says="", env=None):
     """Gives the log, once the program listens and has said so."""
-    with TemporaryDirectory() as home, open(Path(home, "log"), "wb") as out:
-        log = Path(out.name)
-        defaults = {"HOME": home, "TMPDIR": home, "AWS_EC2_METADATA_DISABLED": "true"}
-        process = subprocess.Popen(command, stdout=out, stderr=out, env={**defaults, **(env or {})})
+    with TemporaryDirectory() as home:
+        log = Path(home, "log")
+        process = spawn(command, log, {"HOME": home, "TMPDIR": home, "AWS_EC2_METADATA_DISABLED": "true", **(env or {})})
         try:
             wait_for(lambda: process.poll() is not None or (says in log.read_text() and listens(port)))
             assert process.poll() is None, log.read_text()
@@ -70,11 +74,14 @@ class Refused(Exception):
 
 
 class Vault:
-    def __init__(self, address, token, log=None):
-        self.address, self.token, self.log = address, token, log
+    def __init__(self, address, token="", log=None, ca=True):
+        self.address, self.token, self.log, self.ca = address, token, log, ca
+
+    def http(self, method, path, **more):
+        return requests.request(method, self.address + path, verify=self.ca, timeout=90, **more)
 
     def ask(self, method, path, body=None):
-        answer = requests.request(method, f"{self.address}/v1/{path}", json=body, headers={"X-Vault-Token": self.token}, timeout=60)
+        answer = self.http(method, f"/v1/{path}", json=body, headers={"X-Vault-Token": self.token})
         if not answer.ok:
             raise Refused(f"{answer.status_code} {answer.json().get('errors')}")
         return answer.json() if answer.content else None
@@ -84,6 +91,12 @@ class Vault:
 
     def write(self, path, /, **body):
         return self.ask("POST", path, body)
+
+    def init(self):
+        """With one recovery share."""
+        keys = self.write("sys/init", recovery_shares=1, recovery_threshold=1)
+        self.token, self.share = keys["root_token"], keys["recovery_keys"][0]
+        return self
 
     def log_in(self, path, /, **body):
         return Vault(self.address, None).write(path, **body)["auth"]
@@ -106,6 +119,44 @@ class Vault:
         self.write(f"sys/auth/{kind}", type=kind)
         yield self
         self.ask("DELETE", f"sys/auth/{kind}")
+
+
+def make_certificates(home, name="IP:127.0.0.1"):
+    """Writes `ca`, and `cert` with `key`."""
+    make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc"
+    leaf = f"-CA ca -CAkey ca-key -addext subjectAltName={name} -addext basicConstraints=CA:FALSE"
+    for which in ("-subj /CN=CA -keyout ca-key -out ca -addext keyUsage=keyCertSign", f"-subj /CN=node -keyout key -out cert {leaf}"):
+        subprocess.run(f"{make} {which}".split(), cwd=home, check=True, capture_output=True)
+
+
+class Server(Vault):
+    """One node on Raft storage in `home`, of Strongroom or of `program`. It is configured, and not started.
+
+    `tls` is a folder of `make_certificates`. `raft`, `listener` and `settings` add to the configuration, as does the text `hcl`. None omits a setting.
+    """
+
+    def __init__(self, home, tls=None, raft=(), listener=(), hcl="", program=None, **settings):
+        self.home, self.name, self.port = home, home.name, free_port()
+        super().__init__(f"{'https' if tls else 'http'}://127.0.0.1:{self.port}", ca=f"{tls}/ca" if tls else True)
+        security = {"tls_cert_file": f"{tls}/cert", "tls_key_file": f"{tls}/key"} if tls else {"tls_disable": True}
+        settings = {
+            "listener": {"tcp": {"address": f"127.0.0.1:{self.port}", **security, **dict(listener)}},
+            "storage": {"raft": {"path": f"{home}/data", "node_id": self.name, **dict(raft)}},
+            "api_addr": self.address, "cluster_addr": f"https://127.0.0.1:{self.port + 1}", "disable_mlock": True,
+        } | settings
+        (home / "data").mkdir(0o700, parents=True, exist_ok=True)
+        files = {"node.json": json.dumps({name: value for name, value in settings.items() if value is not None}), "more.hcl": hcl}
+        for name, text in files.items():
+            (home / name).write_text(text)
+        self.program, self.flags = program or os.environ["STRONGROOM_BIN"], [f"-config={home / name}" for name, text in files.items() if text]
+
+    def command(self, *words):
+        return [self.program, *words, *self.flags]
+
+    @contextmanager
+    def started(self, says="", env=None):
+        with running(self.command("server"), self.port, says, env) as self.log:
+            yield self
 
 
 @contextmanager

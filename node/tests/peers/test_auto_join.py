@@ -1,43 +1,36 @@
 """Nodes find a cluster by `auto_join`: in DNS, at a stand-in for Kubernetes, and in moto's EC2, which checks signatures."""
 
-import json
-import os
 import ssl
 import subprocess
-from contextlib import contextmanager
 from urllib.parse import parse_qsl, urlsplit
+from uuid import uuid4
 
 import pytest
-import requests
-from servers import free_port, running, stand_in, wait_for
+from servers import Server, make_certificates, stand_in, wait_for
 from test_aws import administer, aws  # `aws` is a fixture.
 
-BINARY = os.environ["STRONGROOM_BIN"]
 TAGGED = 'provider=aws tag_key=cluster tag_value="secrets & more"'
 
 
-class Node:
-    """With a certificate for localhost, and not for its address."""
+class Node(Server):
+    """With a certificate for localhost, and not for its address. It derives the addresses that it advertises."""
 
     def __init__(self, files, join=None):
-        self.files, self.port = files, free_port()
-        self.config = files / f"{self.port}.json"
-        listener = {"address": f"127.0.0.1:{self.port}", "tls_cert_file": f"{files}/cert", "tls_key_file": f"{files}/key"}
-        raft = {"path": f"{files}/{self.port}", "retry_join": [join] if join else [], "retry_join_as_non_voter": bool(join)}
+        self.files = files
+        raft = {"retry_join": [join] if join else [], "retry_join_as_non_voter": bool(join)}
         seal = {"static": {"current_key_id": "1", "current_key": "01" * 32}}
-        self.config.write_text(json.dumps({"disable_mlock": True, "listener": {"tcp": listener}, "storage": {"raft": raft}, "seal": seal}))
+        super().__init__(files / uuid4().hex, files, raft, seal=seal, api_addr=None, cluster_addr=None)
+        self.address = f"https://localhost:{self.port}"
 
     def joiner(self, auto_join, name="localhost", **more):
-        tls = {"leader_ca_cert_file": f"{self.files}/ca.crt", "leader_tls_servername": name}
+        tls = {"leader_ca_cert_file": self.ca, "leader_tls_servername": name}
         return Node(self.files, {"auto_join": auto_join, "auto_join_port": self.port, **tls, **more})
 
-    @contextmanager
     def started(self, **env):
-        with running([BINARY, "server", f"-config={self.config}"], self.port, "not initialized", env) as self.log:
-            yield self
+        return super().started("not initialized", env)
 
     def ask(self, method, path, body=None):
-        return requests.request(method, f"https://localhost:{self.port}/v1/{path}", json=body, verify=f"{self.files}/ca.crt", timeout=60)
+        return self.http(method, f"/v1/{path}", json=body)
 
     def initialize(self):
         return self.ask("PUT", "sys/init", {"recovery_shares": 1, "recovery_threshold": 1})
@@ -52,11 +45,7 @@ class Node:
 @pytest.fixture(scope="module")
 def first(tmp_path_factory):
     files = tmp_path_factory.mktemp("nodes")
-    for which in [
-        "-subj /CN=ca -addext keyUsage=keyCertSign -keyout ca.key -out ca.crt",
-        "-subj /CN=node -CA ca.crt -CAkey ca.key -addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE -keyout key -out cert",
-    ]:
-        subprocess.run(f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc {which}".split(), cwd=files, check=True)
+    make_certificates(files, "DNS:localhost")
     with Node(files).started() as node:
         node.initialize().raise_for_status()
         yield node
@@ -145,6 +134,6 @@ def test_answers_that_are_not_of_ec2(first):
     ],
 )
 def test_mistakes(first, auto_join, more, mistake):
-    command = [BINARY, "operator", "validate-config", f"-config={first.joiner(auto_join, **more).config}"]
+    command = first.joiner(auto_join, **more).command("operator", "validate-config")
     said = subprocess.run(command, capture_output=True, text=True, check=False).stdout
     assert mistake in said and "hush" not in said

@@ -2,12 +2,11 @@
 
 import os
 import subprocess
-from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
 import requests
-from servers import Refused, Vault, free_port, running, wait_for
+from servers import Refused, Server, free_port, running, wait_for
 from test_aws import ALL, IAM, administer, user
 
 REGION = "eu-west-1"
@@ -40,33 +39,6 @@ def aws():
         yield SimpleNamespace(url=url, own=user(url, "strongroom"))
 
 
-def configure(folder, stanza):
-    port = free_port()
-    (folder / "data").mkdir(exist_ok=True)
-    config = folder / "config.hcl"
-    config.write_text(f"""
-        disable_mlock = true
-        api_addr = "http://127.0.0.1:{port}"
-        cluster_addr = "https://127.0.0.1:{port + 1}"
-        listener "tcp" {{
-          address = "127.0.0.1:{port}"
-          tls_disable = true
-        }}
-        storage "raft" {{
-          path = "{folder}/data"
-          node_id = "one"
-        }}
-        {stanza}
-    """)
-    return config, port
-
-
-@contextmanager
-def node(config, port, env, token=None):
-    with running([os.environ["STRONGROOM_BIN"], "server", f"-config={config}"], port, env=env):
-        yield Vault(f"http://127.0.0.1:{port}", token)
-
-
 def keys(vault):
     try:
         return {key["label"]: (key["type"], key["state"], key["may_destroy"]) for key in vault.read("sys/sealwrap/keys")["keys"]}
@@ -77,7 +49,7 @@ def keys(vault):
 def test_a_repointed_alias_takes_over_at_a_rotation(aws, tmp_path):
     old, new = create_key(aws), create_key(aws)
     kms(aws, "CreateAlias", AliasName="alias/seal", TargetKeyId=old.rpartition("/")[2])
-    config = configure(tmp_path, "")
+    server = Server(tmp_path / "one")
     env = {
         "VAULT_SEAL_TYPE": "awskms",
         "VAULT_AWSKMS_SEAL_KEY_ID": "alias/seal",
@@ -86,17 +58,17 @@ def test_a_repointed_alias_takes_over_at_a_rotation(aws, tmp_path):
         "AWS_ACCESS_KEY_ID": aws.own[0],
         "AWS_SECRET_ACCESS_KEY": aws.own[1],
     }
-    with node(*config, env) as vault:
-        token = vault.write("sys/init", recovery_shares=1, recovery_threshold=1)["root_token"]
+    with server.started(env=env) as vault:
+        vault.init()
         status = vault.ask("GET", "sys/seal-status")
         assert (status["type"], status["recovery_seal"]) == ("awskms", True)
     kms(aws, "UpdateAlias", AliasName="alias/seal", TargetKeyId=new.rpartition("/")[2])
-    with node(*config, env, token) as vault:
+    with server.started(env=env) as vault:
         wait_for(lambda: keys(vault) == {old: ("awskms", "active", False)})
         vault.write("sys/rotate/seal")
         wait_for(lambda: keys(vault) == {old: ("awskms", "decrypt-only", True), new: ("awskms", "active", False)})
     kms(aws, "DisableKey", KeyId=old)
-    with node(*config, env, token) as vault:
+    with server.started(env=env) as vault:
         wait_for(lambda: keys(vault))
 
 
@@ -115,8 +87,7 @@ def test_credential_sources(aws, tmp_path, source):
     if source == "web identity":
         # This exchange is not signed, so moto must not check signatures.
         requests.post(f"{aws.url}/moto-api/reset-auth", b"1000", timeout=90).raise_for_status()
-    config, _ = configure(tmp_path, 'seal "awskms" {\n' + "".join(f'{name} = "{value}"\n' for name, value in settings.items()) + "}")
+    server = Server(tmp_path / "one", seal={"awskms": {name: str(value) for name, value in settings.items()}})
     env = {"AWS_EC2_METADATA_DISABLED": "true", "AWS_ENDPOINT_URL_STS": aws.url}
-    command = [os.environ["STRONGROOM_BIN"], "operator", "diagnose", f"-config={config}"]
-    output = subprocess.run(command, env=env, capture_output=True, text=True, check=False).stdout
+    output = subprocess.run(server.command("operator", "diagnose"), env=env, capture_output=True, text=True, check=False).stdout
     assert ("failed to encrypt" if source == "wrong key" else "encrypts and decrypts") in " ".join(output.split()), output

@@ -7,8 +7,8 @@ from uuid import uuid4
 import pytest
 import requests
 from object_stores import SECRET_KEY
-from servers import free_port, wait_for
-from test_awskms import REGION, aws, configure, create_key, keys, kms, node  # noqa: F401
+from servers import Server, free_port, wait_for
+from test_awskms import REGION, aws, create_key, keys, kms  # noqa: F401
 from test_snapshot_buckets import bucket, own_server, proxy, s3  # noqa: F401
 
 # Fixtures are imported.
@@ -140,14 +140,13 @@ def test_a_former_location_keeps_a_seal_key_from_being_destroyed(aws, bucket, tm
     alias = f"alias/{uuid4().hex}"
     kms(aws, "CreateAlias", AliasName=alias, TargetKeyId=old.rpartition("/")[2])
     settings = {"kms_key_id": alias, "region": REGION, "endpoint": aws.url, "access_key": aws.own[0], "secret_key": aws.own[1]}
-    config = configure(tmp_path, 'seal "awskms" {\n' + "".join(f'{name} = "{value}"\n' for name, value in settings.items()) + "}")
 
     def only_the_backup_needs_it():
         reasons = [reason for key in vault.read("sys/sealwrap/keys")["keys"] if key["label"] == old for reason in key["reasons"]]
         return reasons and all(bucket.name in str(reason) for reason in reasons)
 
-    with node(*config, {}) as vault:
-        vault.token = vault.write("sys/init", recovery_shares=1, recovery_threshold=1)["root_token"]
+    with Server(tmp_path / "one", seal={"awskms": settings}).started() as vault:
+        vault.init()
         wait_for(lambda: keys(vault))
         start(vault, bucket.fields())
         location = vault.read(f"{BACKUP}/config")["location"]

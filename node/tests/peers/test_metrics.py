@@ -1,6 +1,5 @@
 """Vault's metrics move when their events happen, and docs/reference/metrics.md lists exactly what is exported."""
 
-import json
 import os
 import re
 import socket
@@ -9,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import requests
-from servers import Refused, Vault, dev_server, free_port, running, stand_in, wait_for
+from servers import Refused, Server, Vault, dev_server, free_port, stand_in, wait_for
 
 BINARY = os.environ["STRONGROOM_BIN"]
 REPO = Path(__file__).resolve().parents[3]
@@ -253,23 +252,19 @@ def test_json_has_vaults_names(server):
     wait_for(has_all)
 
 
-@contextmanager
 def node(folder, name, leader=None, **telemetry):
-    port = free_port()
-    listener = {"address": f"127.0.0.1:{port}", "tls_disable": True, "telemetry": {"unauthenticated_metrics_access": True}}
-    raft = {"path": f"{folder}/{name}", "node_id": name, "performance_multiplier": 4, "retry_join": [{"leader_api_addr": leader.address}] if leader else []}
+    listener = {"telemetry": {"unauthenticated_metrics_access": True}}
+    raft = {"performance_multiplier": 4, "retry_join": [{"leader_api_addr": leader.address}] if leader else []}
     seal = {"static": {"current_key_id": "1", "current_key": "01" * 32}}
-    config = folder / f"{name}.json"
-    stanzas = {"listener": {"tcp": listener}, "storage": {"raft": raft}, "seal": seal, "telemetry": {"usage_gauge_period": "1s"} | telemetry}
-    config.write_text(json.dumps({"disable_mlock": True, "cluster_name": "bank"} | stanzas))
-    with running([BINARY, "server", f"-config={config}"], port, "not initialized"):
-        yield Vault(f"http://127.0.0.1:{port}", leader and leader.token)
+    server = Server(folder / name, None, raft, listener, seal=seal, cluster_name="bank", telemetry={"usage_gauge_period": "1s"} | telemetry)
+    server.token = leader and leader.token
+    return server.started("not initialized")
 
 
 @contextmanager
 def single_node(folder, **telemetry):
     with node(folder, "only", **telemetry) as server:
-        server.token = server.write("sys/init", recovery_shares=1, recovery_threshold=1)["root_token"]
+        server.init()
         wait_for(lambda: value(server, "vault_token_count") == 1)
         yield server
 
@@ -347,7 +342,7 @@ def test_a_cluster(tmp_path):
     with ExitStack() as stack:
         first = stack.enter_context(node(tmp_path, "first"))
         assert value(first, "vault_core_unsealed", cluster="") == 0
-        first.token = first.write("sys/init", recovery_shares=1, recovery_threshold=1)["root_token"]
+        first.init()
         wait_for(lambda: value(first, "vault_core_active", cluster="bank") == 1)
         first.write("sys/storage/raft/autopilot/configuration", server_stabilization_time="1s", last_contact_threshold="2s")
         second = stack.enter_context(node(tmp_path, "second", first))

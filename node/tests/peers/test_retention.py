@@ -7,8 +7,7 @@ from pathlib import Path
 
 import pytest
 from object_stores import AzureContainer, GcsBucket
-from servers import Refused, wait_for
-from test_awskms import configure, node
+from servers import Refused, Server, wait_for
 from test_continuous_backup import BACKUP, catch_up, events, start, status, succeeded, write_and_tell_time
 from test_snapshot_buckets import AUTO, Schedule, key_of, old_snapshot, own_server, save
 
@@ -119,13 +118,14 @@ def test_a_key_is_kept_while_its_snapshots_are_unknown(tmp_path):
         wait_for(lambda: codes() == {code})
 
     with faulty(S3Bucket) as bucket:
-        with node(*configure(tmp_path, stanza(current="a")), {}) as vault:
-            token = vault.token = vault.write("sys/init", recovery_shares=1, recovery_threshold=1)["root_token"]
+        with Server(tmp_path / "one", hcl=stanza(current="a")).started() as vault:
+            token = vault.init().token
             wait_for(lambda: not vault.ask("GET", "sys/seal-status")["sealed"])
             with Schedule(vault, bucket.fields()) as schedule:
                 schedule.saved()
         bucket.fault = lambda request, reply: reply() if "?" in request.path else (404, b"", {})
-        with node(*configure(tmp_path, stanza(current="b", previous="a")), {}, token) as vault:
+        with Server(tmp_path / "one", hcl=stanza(current="b", previous="a")).started() as vault:
+            vault.token = token
             wait_reason("snapshot_unknown")
             bucket.fault = None
             wait_reason("snapshot")

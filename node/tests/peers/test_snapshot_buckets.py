@@ -9,8 +9,8 @@ from uuid import uuid4
 import pytest
 import requests
 from object_stores import SECRET_KEY, AzureContainer, GcsBucket, Proxy, private_ca, s3_server
-from servers import Refused, dev_server, wait_for
-from test_awskms import REGION, aws, configure, create_key, keys, kms, node  # noqa: F401
+from servers import Refused, Server, dev_server, wait_for
+from test_awskms import REGION, aws, create_key, keys, kms  # noqa: F401
 
 AUTO = "sys/storage/raft/snapshot-auto"
 # More than one part of a multipart upload.
@@ -274,13 +274,12 @@ def test_a_snapshot_in_a_bucket_keeps_a_seal_key_from_being_destroyed(aws, bucke
     old, new = create_key(aws), create_key(aws)
     kms(aws, "CreateAlias", AliasName="alias/seal", TargetKeyId=old.rpartition("/")[2])
     settings = {"kms_key_id": "alias/seal", "region": REGION, "endpoint": aws.url, "access_key": aws.own[0], "secret_key": aws.own[1]}
-    config = configure(tmp_path, 'seal "awskms" {\n' + "".join(f'{name} = "{value}"\n' for name, value in settings.items()) + "}")
 
     def reasons():
         return [reason for key in vault.read("sys/sealwrap/keys")["keys"] if key["label"] == old for reason in key["reasons"]]
 
-    with node(*config, {}) as vault:
-        vault.token = vault.write("sys/init", recovery_shares=1, recovery_threshold=1)["root_token"]
+    with Server(tmp_path / "one", seal={"awskms": settings}).started() as vault:
+        vault.init()
         wait_for(lambda: keys(vault))
         with Schedule(vault, bucket.fields()) as schedule:
             key = schedule.saved()
