@@ -69,6 +69,7 @@ def test_kubernetes(first):
 
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(first.files / "cert", first.files / "key")
+    (first.files / "ca.crt").symlink_to(first.ca)
     (first.files / "token").write_text("expired")
     node = first.joiner(f'provider=k8s namespace=vault label_selector="app=a,tier in (b, c)" service_account_dir={first.files}')
     with stand_in(api, tls) as url, node.started(KUBERNETES_SERVICE_HOST="localhost", KUBERNETES_SERVICE_PORT=str(urlsplit(url).port)):

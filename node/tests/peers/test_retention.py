@@ -133,7 +133,7 @@ def test_a_key_is_kept_while_its_snapshots_are_unknown(tmp_path):
             wait_reason("snapshot_unknown")
             bucket.fault = None
 
-            damaged = tmp_path / "data/snapshot-buckets.json"
+            damaged = vault.home / "data/snapshot-buckets.json"
             damaged.write_text("damaged")
             with Schedule(vault, bucket.fields(), file_prefix="other") as schedule:
                 assert schedule.first_attempt()["last_snapshot_error"] == ""
