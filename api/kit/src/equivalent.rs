@@ -5,7 +5,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::{Fields, Operation, Row, table::is_name};
+use crate::{Fields, Operation, Row, row::is_name};
 
 /// Occurs in no request path, so only a wildcard matches it.
 pub const UNNAMED: char = '\0';

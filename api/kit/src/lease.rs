@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{Cx, Failure, Text, answer, duration};
+use super::{Failure, Text, duration, json_text};
 
 /// For something that is done elsewhere on behalf of a request, all of it: what was announced is revoked after [`ANNOUNCED`], when
 /// nobody may be about to make it any more.
@@ -41,7 +41,7 @@ impl Lease {
             max_ttl: 0,
             renewable: true,
             system: "-".to_owned(),
-            internal: answer::text(internal)?,
+            internal: json_text::text(internal)?,
         })
     }
 
@@ -67,23 +67,6 @@ pub struct Renewal {
     pub increment: u64,
     /// Seconds since it was given out.
     pub age: u64,
-}
-
-impl<E> Cx<'_, E> {
-    /// Seconds for which a lease with these times is valid from now on, given out or renewed by this request.
-    pub fn time_of(&self, ttl: u64, max_ttl: u64) -> Result<u64, Failure> {
-        let (mount, renewal) = (&self.request.mount, self.request.renewal);
-        let lifetime = Lifetime {
-            ttl,
-            max_ttl,
-            increment: renewal.increment,
-            age: renewal.age,
-            default: mount.default_lease_ttl,
-            longest: mount.max_lease_ttl,
-            ..Lifetime::default()
-        };
-        lifetime.ttl().map(|(ttl, _)| ttl)
-    }
 }
 
 /// Carries out what is done elsewhere, and gives it up when its time is over.

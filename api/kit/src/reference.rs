@@ -7,24 +7,13 @@ mod schema;
 
 use std::fmt::Write as _;
 
-use schemars::{JsonSchema, SchemaGenerator, generate::SchemaSettings};
+use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
 pub use self::openapi::openapi;
 use self::schema::{Direction, publish};
-use super::{Answer, Endpoints, Failure, Plain, Reply as _, Row};
-
-/// What a struct looks like, with all that is in it: two engines may each have a `Config`.
-pub(crate) fn shape<T: JsonSchema>() -> Value {
-    generator().into_root_schema_for::<T>().to_value()
-}
-
-fn generator() -> SchemaGenerator {
-    SchemaSettings::draft2020_12()
-        .with(|settings| settings.inline_subschemas = true)
-        .into_generator()
-}
+use super::{Answer, Failure, Plain, Reply as _, Row};
 
 /// The fields of a schema: name, type, description.
 pub fn fields(schema: &Value) -> impl Iterator<Item = (&str, &str, &str)> {
@@ -110,51 +99,52 @@ struct Help {
     openapi: Value,
 }
 
-impl<E: Sync + 'static> Endpoints<E> {
-    /// The same for the mount itself: all that there is.
-    pub(crate) fn overview(&self) -> Result<Answer, Failure> {
-        let mut help = format!("## DESCRIPTION\n\n{}\n\n## PATHS\n", self.about);
-        for row in self.rows().filter(|row| row.listed) {
-            let _ = write!(
-                help,
-                "\n    {:?} {}\n        {}\n",
-                row.operation, row.pattern, row.help
-            );
-        }
-        Plain(Help {
+/// The answer to `?help=1` for a mount: all rows of the table `name`.
+pub(crate) fn overview(name: &str, about: &str, rows: &[&Row]) -> Result<Answer, Failure> {
+    let mut help = format!("## DESCRIPTION\n\n{about}\n\n## PATHS\n");
+    for row in rows.iter().filter(|row| row.listed) {
+        let _ = write!(
             help,
-            see_also: Vec::new(),
-            openapi: openapi(self.rows().map(|row| (String::new(), self.name, row))),
-        })
-        .answer()
-    }
-
-    /// The answer to `?help=1`: as in Vault about a path, whatever the operation.
-    pub(crate) fn help(&self, about: &Row, path: &str) -> Result<Answer, Failure> {
-        let rows = || self.rows().filter(|row| row.pattern == about.pattern);
-        let mut help = format!(
-            "Request:        {path}\nMatching Route: {}\n\n{}\n",
-            about.pattern, self.about
+            "\n    {:?} {}\n        {}\n",
+            row.operation, row.pattern, row.help
         );
-        for row in rows() {
-            // Writing to a String cannot fail.
-            let _ = write!(help, "\n## {:?}: {}\n", row.operation, row.help);
-            for field in described(&request_schema(row)) {
-                let (name, kind, about) = (field.name, field.kind, field.description);
-                let _ = write!(help, "\n    {name} ({kind})\n        {about}\n");
-                if !field.values.is_empty() {
-                    let _ = writeln!(help, "        Values: {}", field.values.join(", "));
-                }
-                if let Some(default) = field.default {
-                    let _ = writeln!(help, "        Default: {default}");
-                }
+    }
+    Plain(Help {
+        help,
+        see_also: Vec::new(),
+        openapi: openapi(rows.iter().map(|row| (String::new(), name, *row))),
+    })
+    .answer()
+}
+
+/// The answer to `?help=1`: as in Vault about a path, whatever the operation.
+pub(crate) fn help(
+    name: &str,
+    about: &str,
+    rows: &[&Row],
+    pattern: &str,
+    path: &str,
+) -> Result<Answer, Failure> {
+    let rows = || rows.iter().filter(|row| row.pattern == pattern);
+    let mut help = format!("Request:        {path}\nMatching Route: {pattern}\n\n{about}\n");
+    for row in rows() {
+        // Writing to a String cannot fail.
+        let _ = write!(help, "\n## {:?}: {}\n", row.operation, row.help);
+        for field in described(&request_schema(row)) {
+            let (name, kind, about) = (field.name, field.kind, field.description);
+            let _ = write!(help, "\n    {name} ({kind})\n        {about}\n");
+            if !field.values.is_empty() {
+                let _ = writeln!(help, "        Values: {}", field.values.join(", "));
+            }
+            if let Some(default) = field.default {
+                let _ = writeln!(help, "        Default: {default}");
             }
         }
-        Plain(Help {
-            help,
-            see_also: Vec::new(),
-            openapi: openapi(rows().map(|row| (String::new(), self.name, row))),
-        })
-        .answer()
     }
+    Plain(Help {
+        help,
+        see_also: Vec::new(),
+        openapi: openapi(rows().map(|row| (String::new(), name, *row))),
+    })
+    .answer()
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use async_trait::async_trait;
 
-use super::{Failure, Fields, Renewal, Text, Transaction, managed::ManagedKeys};
+use super::{Failure, Fields, Lifetime, Page, Renewal, Text, Transaction, managed::ManagedKeys};
 
 /// What a request wants, whatever method it came with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -250,5 +250,29 @@ impl<E> Cx<'_, E> {
     #[must_use]
     pub fn now(&self) -> u64 {
         self.request.now_ms / 1000
+    }
+
+    /// The page that a list request asks for; the whole list for any other operation.
+    pub fn page(&self) -> Result<Page, Failure> {
+        let fields = self.request.fields;
+        if self.request.operation != Operation::List || fields.is_empty() {
+            return Ok(Page::default());
+        }
+        Page::requested(fields)
+    }
+
+    /// Seconds for which a lease with these times is valid from now on, given out or renewed by this request.
+    pub fn time_of(&self, ttl: u64, max_ttl: u64) -> Result<u64, Failure> {
+        let (mount, renewal) = (&self.request.mount, self.request.renewal);
+        let lifetime = Lifetime {
+            ttl,
+            max_ttl,
+            increment: renewal.increment,
+            age: renewal.age,
+            default: mount.default_lease_ttl,
+            longest: mount.max_lease_ttl,
+            ..Lifetime::default()
+        };
+        lifetime.ttl().map(|(ttl, _)| ttl)
     }
 }

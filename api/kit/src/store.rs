@@ -4,20 +4,19 @@
 //! - Nothing here can name what lies outside the mount.
 //! - A request's writes take effect together, and only if everything that it has read is as it was.
 
+mod pages;
+
 use std::{
     any::Any,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use async_trait::async_trait;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Serialize, de::DeserializeOwned};
 use zeroize::Zeroizing;
 
-use super::{
-    Answer, Change, Cx, Data, Failure, Keys, Labeled, Lease, Page, Secret, Text, answer,
-    page::Label, password, record,
-};
+pub use super::handlers::{Name, change, exists, names, remove, show, show_or_default, warning};
+use super::{Failure, Lease, Page, Secret, Text, answer, page::Label, password, record};
 
 /// See [`Kept::VERSIONED`].
 const FOLDER_VERSIONS: &str = "folder-version";
@@ -207,6 +206,12 @@ impl<T: Kept> Storable for T {
     fn memory(&self, stored_len: usize) -> usize {
         3 * stored_len
     }
+}
+
+/// A record that is listed by one of its fields, and stored under another name.
+pub trait Labeled: Storable {
+    /// That field. It must not be a secret: it stays in memory while clients page through the list.
+    fn label(self) -> String;
 }
 
 fn place<T: Storable>(name: &str) -> String {
@@ -468,65 +473,10 @@ pub fn nothing() -> Text {
     Zeroizing::new(Vec::new())
 }
 
-// Ready handlers for what is only kept: settings, roles, connections.
-
-/// The `{name}` parameter of a path.
-#[derive(Debug, Deserialize, JsonSchema)]
-pub struct Name {
-    /// Name of the role, key or other object that the path refers to.
-    #[serde(default)]
-    pub name: String,
-}
-
-/// Lists.
-pub async fn names<T: Kept>(cx: Cx<'_, impl Sync>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(cx.store.names_page::<T>("", &cx.page()?).await?)
-}
-
-/// For [`Endpoint::creates_unless`](super::Endpoint::creates_unless).
-pub async fn exists<T: Kept>(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<bool, Failure> {
-    cx.store.contains::<T>(&name).await
-}
-
-/// Shows one.
-pub async fn show<T: Kept + JsonSchema>(
-    cx: Cx<'_, impl Sync>,
-    Name { name }: Name,
-) -> Result<Data<T>, Failure> {
-    cx.store.need(&name).await.map(Data)
-}
-
-/// For settings that are there from the start.
-pub async fn show_or_default<T: Kept + Default + JsonSchema>(
-    cx: Cx<'_, impl Sync>,
-    (): (),
-) -> Result<Data<T>, Failure> {
-    Ok(Data(cx.store.get("").await?.unwrap_or_default()))
-}
-
-/// Makes or changes one.
-pub async fn change<T: Kept + Default>(
-    cx: Cx<'_, impl Sync>,
-    change: Change<T>,
-) -> Result<(), Failure> {
-    let old = cx.store.get::<T>(&change.name).await?;
-    cx.store.put(&change.name, &change.onto(old)?)
-}
-
-/// Removes one.
-pub async fn remove<T: Kept>(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<(), Failure> {
-    cx.store.remove::<T>(&name);
-    Ok(())
-}
-
-/// An answer without data that says something.
-pub fn warning(text: impl Into<String>) -> Result<Answer, Failure> {
-    Ok(Answer::default().warn(text))
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
+    use serde::Deserialize;
 
     use super::*;
     use crate::testing::MemoryRows;

@@ -4,91 +4,18 @@ use std::{collections::BTreeMap, future::ready, pin::Pin, time::Duration};
 
 use futures_util::FutureExt as _;
 use schemars::JsonSchema;
-use serde_json::Value;
 
+pub use super::row::{Row, Where, Who, is_name};
 use super::{
     Answer, Ask, Cx, Failure, Feature, Lease, Operation, Renewed, Reply, Request, Rights,
     TokenSettings, Transaction,
     equivalent::{Added, Equivalents},
     fields::{Fields, Sent},
-    page::{self, paged_shape},
-    pem,
-    reference::shape,
+    page::paged_shape,
+    pem, reference,
+    shape::shape,
     unsupported::{self, Unsupported},
 };
-
-/// Who may call an endpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
-    /// Without a token too; one that is shown does not matter.
-    Anybody,
-    /// Without a token too; but one that is shown must be valid, and gives more.
-    Visitor,
-    /// With or without a valid token; whatever is shown does no harm. The handler looks at the rights, if there are any.
-    Either,
-    /// Whoever shows a valid token. The handler looks at its rights.
-    Holder,
-    /// Whose policies give the capability that belongs to the operation.
-    Capable,
-    /// Who has `sudo` on the path besides.
-    Sudo,
-}
-
-/// Where an endpoint is carried out.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Where {
-    /// On the node that is asked, which answers for itself, sealed or not.
-    Here,
-    /// On any node: it reads, and what it writes is one transaction.
-    Anywhere,
-    /// On the leader: nobody else knows, or can.
-    Leader,
-}
-
-/// What a row says. All that follows from the table follows from this.
-pub struct Row {
-    /// What is done.
-    pub operation: Operation,
-    /// `{name}` is one word, as Vault's "generic name"; `{*name}` is all the rest with its slashes, or nothing, up to what follows it;
-    /// `{+name}` is the same, and not nothing.
-    pub pattern: &'static str,
-    /// One sentence.
-    pub help: &'static str,
-    /// Who may.
-    pub who: Who,
-    /// Where.
-    pub runs: Where,
-    /// Whether it changes nothing, though it may be a POST.
-    pub only_reads: bool,
-    /// See [`Endpoint::looks_up`].
-    pub looks_up: bool,
-    /// Whether carrying it out again, under the same id, gives what carrying it out once gives.
-    pub may_be_repeated: bool,
-    /// Whether it may change what tokens may do: policies, and who belongs to whom.
-    pub changes_rights: bool,
-    /// See [`Endpoint::with_effects`].
-    pub has_effects: bool,
-    /// See [`Endpoint::changes_mounts`].
-    pub changes_mounts: bool,
-    /// See [`Endpoint::changes_other_system`].
-    pub changes_other_system: bool,
-    /// See [`Endpoint::creates_unless`].
-    pub checks_existence: bool,
-    /// Whether its body is bytes of some other kind than JSON or a form.
-    pub takes_bytes: bool,
-    /// Whether HEAD is answered, as GET is.
-    pub answers_head: bool,
-    /// Older names of fields, and today's.
-    pub aliases: &'static [(&'static str, &'static str)],
-    /// See [`Endpoint::unsupported`].
-    pub unsupported: Vec<Unsupported>,
-    /// Whether documentation has it.
-    pub listed: bool,
-    /// JSON Schema of what it takes.
-    pub ask: fn() -> Value,
-    /// JSON Schema of what it gives.
-    pub answer: fn() -> Value,
-}
 
 /// An `async fn(Cx<'_>, A) -> Result<R, Failure>`. The lifetime is a parameter so that its future may borrow what `Cx`
 /// borrows: nothing is cloned for a request.
@@ -765,7 +692,9 @@ impl<E: Sync + 'static> Endpoints<E> {
     fn start<'a>(&'a self, cx: Cx<'a, E>) -> Result<Pending<'a, Answer>, Failure> {
         let request = cx.request;
         if request.wants_help && request.path.is_empty() {
-            return Ok(Box::pin(ready(self.overview())));
+            let rows: Vec<_> = self.rows().collect();
+            let overview = reference::overview(self.name, self.about, &rows);
+            return Ok(Box::pin(ready(overview)));
         }
         let found = if request.wants_help {
             // Asked for with GET, it is about the path.
@@ -794,7 +723,9 @@ impl<E: Sync + 'static> Endpoints<E> {
         }
         let (endpoint, mut sent) = found?;
         if request.wants_help {
-            return Ok(Box::pin(ready(self.help(&endpoint.row, request.path))));
+            let (rows, pattern) = (Vec::from_iter(self.rows()), endpoint.row.pattern);
+            let help = reference::help(self.name, self.about, &rows, pattern, request.path);
+            return Ok(Box::pin(ready(help)));
         }
         if let Some(feature) = endpoint.since {
             feature.require(cx.store.feature_level())?;
@@ -837,24 +768,6 @@ impl<E: Sync + 'static> Endpoint<E> {
     }
 }
 
-impl Row {
-    /// Adds the fields of a request to `sent`, under their current names.
-    fn add_fields<'a>(&self, fields: &'a Fields, sent: &mut Vec<Sent<'a>>) {
-        for (name, value) in fields.iter() {
-            let is_unsupported = self.unsupported.iter().any(|field| field.name == name);
-            let is_paging =
-                self.operation == Operation::List && page::PARAMETERS.contains(&name.as_str());
-            if !is_unsupported && !is_paging && !self.aliases.iter().any(|(old, _)| old == name) {
-                sent.push(Sent::json(name, value));
-            }
-        }
-        // Last, because the first value of a field counts.
-        for (old, today) in self.aliases {
-            sent.extend(fields.get(*old).map(|value| Sent::json(today, value)));
-        }
-    }
-}
-
 fn all_of(fields: &Fields) -> Vec<Sent<'_>> {
     let fields = fields.iter();
     fields
@@ -869,17 +782,6 @@ fn rest_of(pattern: &'static str) -> Option<(&'static str, &'static str, &'stati
         .or_else(|| pattern.split_once("{+"))?;
     let (name, end) = rest.split_once('}')?;
     Some((folder, name, end))
-}
-
-/// Vault's "generic name": `\w[\w.-]*\w`, or one such character.
-#[must_use]
-pub fn is_name(text: &str) -> bool {
-    let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
-    let ends = [text.as_bytes().first(), text.as_bytes().last()];
-    ends.iter().all(|end| end.is_some_and(is_word))
-        && text
-            .bytes()
-            .all(|byte| is_word(&byte) || b"-.".contains(&byte))
 }
 
 #[cfg(test)]

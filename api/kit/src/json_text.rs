@@ -1,0 +1,180 @@
+//! Writes JSON into a buffer that leaves no unwiped copy behind.
+
+use std::io::{self, Write as _};
+
+use serde::Serialize;
+use serde_json::{Map, Value};
+use zeroize::Zeroizing;
+
+use super::Failure;
+
+/// A JSON text; wiped on drop.
+pub type Text = Zeroizing<Vec<u8>>;
+
+/// `value` as JSON.
+pub fn text(value: &impl Serialize) -> Result<Text, Failure> {
+    written(|json| Ok(serde_json::to_writer(json, value)?))
+}
+
+/// The same text as [`text`] gives. For what a client sent, whose strings may be long: `serde_json` looks at them byte by byte, which takes
+/// several times as long as encrypting them.
+pub fn value_text(value: &Value) -> Result<Text, Failure> {
+    written(|json| json.value(value))
+}
+
+/// As [`value_text`], of an object.
+pub fn object_text(fields: &Map<String, Value>) -> Result<Text, Failure> {
+    written(|json| json.object(fields))
+}
+
+fn written(write: impl FnOnce(&mut Growing) -> io::Result<()>) -> Result<Text, Failure> {
+    let mut json = Growing(Zeroizing::new(Vec::with_capacity(Growing::SLACK)));
+    write(&mut json)
+        .map_err(|_| Failure::Internal("the response cannot be encoded as JSON".to_owned()))?;
+    Ok(json.0)
+}
+
+/// A text that is being written. A `Vec` would leave a copy of it behind, unwiped, each time it grows.
+struct Growing(Text);
+
+impl Growing {
+    /// Bytes of room behind a long string, for what closes it.
+    const SLACK: usize = 512;
+    /// Bytes that are copied at once. For more, glibc 2.36 uses `rep movsb`, which on AMD's Zen 3 takes seven times as long when the target
+    /// lies a few bytes further into its page than the source: as a long string does behind `{"value":"`.
+    const PIECE: usize = 2048;
+
+    #[cold]
+    fn grow(&mut self, more: usize) {
+        let room = (2 * self.0.capacity()).max(self.0.len() + more + Self::SLACK);
+        let mut larger = Zeroizing::new(Vec::with_capacity(room));
+        larger.extend_from_slice(&self.0);
+        // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
+        self.0.clear();
+        self.0 = larger;
+    }
+
+    /// How deep it is was bounded when it was parsed.
+    fn value(&mut self, value: &Value) -> io::Result<()> {
+        match value {
+            Value::String(text) => self.string(text),
+            Value::Object(fields) => self.object(fields),
+            Value::Array(items) => {
+                self.write_all(b"[")?;
+                for (at, item) in items.iter().enumerate() {
+                    self.write_all(if at == 0 { b"" } else { b"," })?;
+                    self.value(item)?;
+                }
+                self.write_all(b"]")
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) => {
+                Ok(serde_json::to_writer(self, value)?)
+            }
+        }
+    }
+
+    fn object(&mut self, fields: &Map<String, Value>) -> io::Result<()> {
+        self.write_all(b"{")?;
+        for (at, (name, value)) in fields.iter().enumerate() {
+            self.write_all(if at == 0 { b"" } else { b"," })?;
+            self.string(name)?;
+            self.write_all(b":")?;
+            self.value(value)?;
+        }
+        self.write_all(b"}")
+    }
+
+    fn string(&mut self, text: &str) -> io::Result<()> {
+        self.write_all(b"\"")?;
+        let mut rest = text.as_bytes();
+        while let Some((plain, [byte, behind @ ..])) = rest.split_at_checked(plain_len(rest)) {
+            self.write_all(plain)?;
+            match byte {
+                b'"' | b'\\' => self.write_all(&[b'\\', *byte]),
+                b'\n' => self.write_all(br"\n"),
+                b'\r' => self.write_all(br"\r"),
+                b'\t' => self.write_all(br"\t"),
+                0x08 => self.write_all(br"\b"),
+                0x0c => self.write_all(br"\f"),
+                _ => write!(self, r"\u{byte:04x}"),
+            }?;
+            rest = behind;
+        }
+        self.write_all(rest)?;
+        self.write_all(b"\"")
+    }
+}
+
+/// How many bytes at the beginning of `text` need no escape in JSON.
+fn plain_len(text: &[u8]) -> usize {
+    let is_plain = |byte: &u8| (*byte >= b' ') & (*byte != b'"') & (*byte != b'\\');
+    let (blocks, _) = text.as_chunks::<32>();
+    // Without an early end inside a block, so that its bytes are looked at at once.
+    let all_plain = |block: &&[u8; 32]| block.iter().fold(true, |all, byte| all & is_plain(byte));
+    let whole = 32 * blocks.iter().take_while(all_plain).count();
+    let rest = text.get(whole..).unwrap_or_default();
+    whole + rest.iter().take_while(|byte| is_plain(byte)).count()
+}
+
+impl io::Write for Growing {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > self.0.capacity() - self.0.len() {
+            self.grow(bytes.len());
+        }
+        let (pieces, rest) = bytes.as_chunks::<{ Self::PIECE }>();
+        for piece in pieces {
+            self.0.extend_from_slice(piece);
+        }
+        self.0.extend_from_slice(rest);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+    use serde_json::{Map, Value};
+
+    fn string() -> impl Strategy<Value = String> {
+        r#"([a-z/é]{0,70}[\x00-\x20"\\\x7f]{0,2}){0,4}"#
+    }
+
+    fn value() -> impl Strategy<Value = Value> {
+        let leaf = prop_oneof![
+            Just(Value::Null),
+            any::<bool>().prop_map(Value::from),
+            any::<f64>().prop_map(Value::from),
+            string().prop_map(Value::from),
+        ];
+        leaf.prop_recursive(3, 20, 4, |inner| {
+            prop_oneof![
+                vec(inner.clone(), 0..4).prop_map(Value::from),
+                vec((string(), inner), 0..4).prop_map(|fields| Map::from_iter(fields).into()),
+            ]
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn what_was_sent_is_written_as_serde_json_does_it(value in value()) {
+            let text = String::from_utf8(super::value_text(&value).unwrap().to_vec());
+            prop_assert_eq!(text.unwrap(), value.to_string());
+        }
+
+        #[test]
+        fn a_text_is_the_same_however_often_it_has_grown(lengths in vec(0..3000_usize, 0..8)) {
+            let strings: Vec<_> = lengths.iter().map(|len| "\"é".repeat(len % 7) + &"x".repeat(*len)).collect();
+            prop_assert_eq!(super::text(&strings).unwrap().to_vec(), serde_json::to_vec(&strings).unwrap());
+        }
+    }
+}
