@@ -56,8 +56,14 @@ pub struct Answer {
 impl Answer {
     /// The envelope around `data`.
     pub fn of(data: &impl Serialize) -> Result<Self, Failure> {
+        Self::around(text(data), Envelope::Usual)
+    }
+
+    /// Not generic, so that it is compiled once.
+    fn around(data: Result<Text, Failure>, envelope: Envelope) -> Result<Self, Failure> {
         Ok(Self {
-            data: Some(text(data)?),
+            data: Some(data?),
+            envelope,
             ..Self::default()
         })
     }
@@ -162,10 +168,7 @@ impl<T: Serialize + JsonSchema + Send + 'static> Reply for AtTop<T> {
     type Body = T;
 
     fn answer(self) -> Result<Answer, Failure> {
-        Ok(Answer {
-            envelope: Envelope::AlsoAtTop,
-            ..Answer::of(&self.0)?
-        })
+        Answer::around(text(&self.0), Envelope::AlsoAtTop)
     }
 }
 
@@ -177,10 +180,7 @@ impl<T: Serialize + JsonSchema + Send + 'static> Reply for Plain<T> {
     type Body = T;
 
     fn answer(self) -> Result<Answer, Failure> {
-        Ok(Answer {
-            envelope: Envelope::None,
-            ..Answer::of(&self.0)?
-        })
+        Answer::around(text(&self.0), Envelope::None)
     }
 }
 

@@ -193,18 +193,25 @@ fn into_struct<T: DeserializeOwned>(
     sent: &[Sent<'_>],
     unknown: &mut Vec<String>,
 ) -> Result<T, Failure> {
-    let decoded = T::deserialize(Wanted(sent, unknown, takes_null::<T>));
-    decoded.map_err(|Wrong(why)| Failure::BadRequest(why))
+    match T::deserialize(Wanted(sent, unknown, takes_null::<T>)) {
+        Ok(decoded) => Ok(decoded),
+        Err(Wrong(why)) => Err(Failure::BadRequest(why)),
+    }
 }
 
 /// Whether the type of this field of `T` has a value for `null`. Serde reveals a field's type only by decoding it.
 fn takes_null<T: DeserializeOwned>(field: &Sent<'_>) -> bool {
+    is_accepted(field, |wanted| match T::deserialize(wanted) {
+        Ok(_) => None,
+        Err(wrong) => Some(wrong),
+    })
+}
+
+fn is_accepted(field: &Sent<'_>, error_of: fn(Wanted<'_, '_>) -> Option<Wrong>) -> bool {
     let alone = std::slice::from_ref(field);
-    match T::deserialize(Wanted(alone, &mut Vec::new(), |_| true)) {
-        Ok(_) => true,
-        // Other fields are found missing only after this one was accepted.
-        Err(Wrong(why)) => why.starts_with(MISSING),
-    }
+    // Other fields are found missing only after this one was accepted.
+    error_of(Wanted(alone, &mut Vec::new(), |_| true))
+        .is_none_or(|Wrong(why)| why.starts_with(MISSING))
 }
 
 /// For `deserialize_with`, on a list of which `null` must not mean the empty one.
@@ -234,29 +241,60 @@ pub fn comma_pairs<'de, D: Deserializer<'de>>(from: D) -> Result<Texts, D::Error
 pub struct Change<T> {
     /// From the path; empty if that has none.
     pub name: String,
-    fields: Fields,
-    /// The fields that were sent. Those that `T` omits when they are empty may be missing from `fields`.
-    sent: BTreeSet<String>,
+    values: NewValues,
     of: PhantomData<fn() -> T>,
 }
+
+/// The part of a [`Change`] that does not depend on its type, so that its code is compiled once.
+struct NewValues {
+    fields: Fields,
+    /// The fields that were sent. Those that the type omits when they are empty may be missing from `fields`.
+    sent: BTreeSet<String>,
+}
+
+/// The fields of the struct that the sent ones give.
+type Normalize = fn(&[Sent<'_>], &mut Vec<String>) -> Result<Map<String, Value>, Failure>;
 
 impl<T: Serialize + DeserializeOwned + JsonSchema + 'static> Ask for Change<T> {
     type Fields = T;
 
     fn take(sent: &[Sent<'_>], unknown: &mut Vec<String>) -> Result<Self, Failure> {
+        let normalize: Normalize = |sent, unknown| json(&into_struct::<T>(sent, unknown)?);
+        let (name, values) = NewValues::take(sent, unknown, normalize, takes_null::<T>)?;
+        Ok(Self {
+            name,
+            values,
+            of: PhantomData,
+        })
+    }
+}
+
+impl NewValues {
+    /// With the name from the path.
+    fn take(
+        sent: &[Sent<'_>],
+        unknown: &mut Vec<String>,
+        normalize: Normalize,
+        takes_null: TakesNull,
+    ) -> Result<(String, Self), Failure> {
         let sent = sent.iter().map(|field| field.clone().null_as(Form::Empty));
         let sent: Vec<_> = sent.collect();
-        let mut fields = json(&into_struct::<T>(&sent, unknown)?)?;
-        let names = names_taken(&sent, unknown, takes_null::<T>);
+        let mut fields = normalize(&sent, unknown)?;
+        let names = names_taken(&sent, unknown, takes_null);
         fields.retain(|name, _| names.contains(name));
         let name = sent.iter().find(|sent| sent.is_in_path());
         let name = name.and_then(|name| name.text(&"a name").ok());
-        Ok(Self {
-            name: name.unwrap_or_default().into_owned(),
+        let values = Self {
             fields: fields.into(),
             sent: names,
-            of: PhantomData,
-        })
+        };
+        Ok((name.unwrap_or_default().into_owned(), values))
+    }
+
+    fn onto(&self, mut old: Map<String, Value>) -> Map<String, Value> {
+        old.retain(|name, _| !self.sent.contains(name));
+        old.extend(self.fields.0.clone());
+        old
     }
 }
 
@@ -273,16 +311,14 @@ fn names_taken(sent: &[Sent<'_>], unknown: &[String], takes_null: TakesNull) -> 
 impl<T: Serialize + DeserializeOwned + Default> Change<T> {
     /// The new value; nothing is changed as the default is.
     pub fn onto(&self, old: Option<T>) -> Result<T, Failure> {
-        let mut fields = json(&old.unwrap_or_default())?;
-        fields.retain(|name, _| !self.sent.contains(name));
-        fields.extend(self.fields.0.clone());
-        from_json(fields)
+        let old = json(&old.unwrap_or_default())?;
+        from_json(self.values.onto(old))
     }
 
     /// Whether the field was sent.
     #[must_use]
     pub fn names(&self, field: &str) -> bool {
-        self.sent.contains(field)
+        self.values.sent.contains(field)
     }
 
     /// For a field that had another name once, under which it is still taken, and shown to who used it last. Each is its name and
@@ -298,7 +334,11 @@ impl<T: Serialize + DeserializeOwned + Default> Change<T> {
 
 /// The fields of a struct.
 pub fn json(value: &impl Serialize) -> Result<Map<String, Value>, Failure> {
-    match serde_json::to_value(value) {
+    object_of(serde_json::to_value(value))
+}
+
+fn object_of(value: serde_json::Result<Value>) -> Result<Map<String, Value>, Failure> {
+    match value {
         Ok(Value::Object(fields)) => Ok(fields),
         Ok(_) | Err(_) => Err(Failure::Internal("a value is not a JSON object".to_owned())),
     }
@@ -322,16 +362,16 @@ impl<P: DeserializeOwned + Send + 'static, T: JsonSchema + 'static> Ask for Any<
     type Fields = T;
 
     fn take(sent: &[Sent<'_>], _unknown: &mut Vec<String>) -> Result<Self, Failure> {
-        let path: Vec<_> = sent
-            .iter()
-            .filter(|sent| sent.is_in_path())
-            .cloned()
-            .collect();
         Ok(Self {
-            path: into_struct(&path, &mut Vec::new())?,
+            path: into_struct(&path_of(sent), &mut Vec::new())?,
             of: PhantomData,
         })
     }
+}
+
+fn path_of<'a>(sent: &[Sent<'a>]) -> Vec<Sent<'a>> {
+    let path = sent.iter().filter(|sent| sent.is_in_path());
+    path.cloned().collect()
 }
 
 /// What is wrong, without what was sent: whatever serde says of a value is dropped.

@@ -13,24 +13,28 @@ pub type Text = Zeroizing<Vec<u8>>;
 
 /// `value` as JSON.
 pub fn text(value: &impl Serialize) -> Result<Text, Failure> {
-    written(|json| Ok(serde_json::to_writer(json, value)?))
+    written(&|json| serde_json::to_writer(json, value).is_ok())
 }
 
 /// The same text as [`text`] gives. For what a client sent, whose strings may be long: `serde_json` looks at them byte by byte, which takes
 /// several times as long as encrypting them.
 pub fn value_text(value: &Value) -> Result<Text, Failure> {
-    written(|json| json.value(value))
+    written(&|json| json.value(value).is_ok())
 }
 
 /// As [`value_text`], of an object.
 pub fn object_text(fields: &Map<String, Value>) -> Result<Text, Failure> {
-    written(|json| json.object(fields))
+    written(&|json| json.object(fields).is_ok())
 }
 
-fn written(write: impl FnOnce(&mut Growing) -> io::Result<()>) -> Result<Text, Failure> {
+/// `write` returns whether it has succeeded.
+fn written(write: &dyn Fn(&mut Growing) -> bool) -> Result<Text, Failure> {
     let mut json = Growing(Zeroizing::new(Vec::with_capacity(Growing::SLACK)));
-    write(&mut json)
-        .map_err(|_| Failure::Internal("the response cannot be encoded as JSON".to_owned()))?;
+    if !write(&mut json) {
+        return Err(Failure::Internal(
+            "the response cannot be encoded as JSON".to_owned(),
+        ));
+    }
     Ok(json.0)
 }
 

@@ -115,7 +115,11 @@ struct Listed {
 
 /// The schema of a list request whose handler takes a `T`.
 pub(crate) fn paged_shape<T: JsonSchema>() -> Value {
-    let (mut own, mut paging) = (shape::<T>(), shape::<Parameters>());
+    with_parameters(shape::<T>())
+}
+
+fn with_parameters(mut own: Value) -> Value {
+    let mut paging = shape::<Parameters>();
     match (own.get_mut("properties"), paging.get_mut("properties")) {
         (Some(Value::Object(fields)), Some(Value::Object(more))) => {
             fields.append(more);

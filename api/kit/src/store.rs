@@ -214,16 +214,34 @@ pub trait Labeled: Storable {
     fn label(self) -> String;
 }
 
-fn place<T: Storable>(name: &str) -> String {
-    if name.is_empty() {
-        return T::FOLDER.to_owned();
-    }
-    [T::FOLDER, "/", name].concat()
+/// The constants of a [`Storable`] as a value: code that needs only these is compiled once.
+#[derive(Clone, Copy)]
+struct Folder {
+    name: &'static str,
+    is_wrapped: bool,
+    is_versioned: bool,
 }
 
-/// The row whose log index is the version of the folder of `T`.
-fn version_path<T: Storable>() -> String {
-    [FOLDER_VERSIONS, "/", T::FOLDER].concat()
+impl Folder {
+    const fn of<T: Storable>() -> Self {
+        Self {
+            name: T::FOLDER,
+            is_wrapped: T::WRAPPED,
+            is_versioned: T::VERSIONED,
+        }
+    }
+
+    fn place(self, name: &str) -> String {
+        if name.is_empty() {
+            return self.name.to_owned();
+        }
+        [self.name, "/", name].concat()
+    }
+
+    /// The row whose log index is the version of the folder.
+    fn version_path(self) -> String {
+        [FOLDER_VERSIONS, "/", self.name].concat()
+    }
 }
 
 fn malformed(kind: &str) -> Failure {
@@ -363,18 +381,25 @@ impl<'a> Transaction<'a> {
 
     /// The `T` of this name, or (`""`) the only one.
     pub async fn get<T: Storable>(&self, name: &str) -> Result<Option<T>, Failure> {
-        let Some(stored) = self.read(&place::<T>(name), T::WRAPPED).await? else {
-            return Ok(None);
-        };
-        let value = T::decode(&stored).ok_or_else(|| malformed(T::FOLDER))?;
-        Ok(Some(value))
+        match self.read_in(Folder::of::<T>(), name).await {
+            Ok(Some(stored)) => match T::decode(&stored) {
+                Some(value) => Ok(Some(value)),
+                None => Err(malformed(T::FOLDER)),
+            },
+            Ok(None) => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn read_in(&self, folder: Folder, name: &str) -> Result<Option<Text>, Failure> {
+        self.read(&folder.place(name), folder.is_wrapped).await
     }
 
     /// As [`Transaction::get`], for what is read far more often than written and holds no secret: it stays in memory, parsed, until it is
     /// written again.
     pub async fn shared<T: Storable>(&self, name: &str) -> Result<Option<Arc<T>>, Failure> {
         const { assert!(!T::WRAPPED, "a secret must not stay in memory") };
-        let path = place::<T>(name);
+        let path = Folder::of::<T>().place(name);
         let parse: Parse = |stored| {
             let value = T::decode(stored).ok_or(T::FOLDER)?;
             let memory = value.memory(stored.len());
@@ -396,7 +421,7 @@ impl<'a> Transaction<'a> {
 
     /// Whether there is a `T` of this name.
     pub async fn contains<T: Storable>(&self, name: &str) -> Result<bool, Failure> {
-        self.has(&place::<T>(name), T::WRAPPED).await
+        self.has(&Folder::of::<T>().place(name), T::WRAPPED).await
     }
 
     /// As [`Transaction::get`]; 404 if there is none.
@@ -406,32 +431,25 @@ impl<'a> Transaction<'a> {
 
     /// Stores a `T`.
     pub fn put<T: Storable>(&self, name: &str, value: &T) -> Result<(), Failure> {
-        self.write(place::<T>(name), Some(value.encode()?), T::WRAPPED);
-        self.change_version::<T>();
+        self.write_in(Folder::of::<T>(), name, Some(value.encode()?));
         Ok(())
     }
 
     /// Removes a `T`, if there is one.
     pub fn remove<T: Storable>(&self, name: &str) {
-        self.write(place::<T>(name), None, T::WRAPPED);
-        self.change_version::<T>();
+        self.write_in(Folder::of::<T>(), name, None);
     }
 
-    fn change_version<T: Storable>(&self) {
-        if T::VERSIONED {
-            self.write(version_path::<T>(), Some(nothing()), false);
+    fn write_in(&self, folder: Folder, name: &str, value: Option<Text>) {
+        self.write(folder.place(name), value, folder.is_wrapped);
+        if folder.is_versioned {
+            self.write(folder.version_path(), Some(nothing()), false);
         }
     }
 
     /// Names of `T`s in a folder below their own, or (`""`) in that.
     pub async fn names<T: Storable>(&self, folder: &str) -> Result<Vec<String>, Failure> {
-        let folder = place::<T>(folder.trim_matches('/'));
-        if !T::VERSIONED {
-            return self.list(&folder).await;
-        }
-        // First the version: a change between the two then fails the command.
-        self.has(&version_path::<T>(), false).await?;
-        self.rows.list_versioned(&folder).await
+        self.names_in(Folder::of::<T>(), folder, None).await
     }
 
     /// A page of [`Transaction::names`].
@@ -440,11 +458,25 @@ impl<'a> Transaction<'a> {
         folder: &str,
         page: &Page,
     ) -> Result<Vec<String>, Failure> {
-        if page.is_whole() {
-            return self.names::<T>(folder).await;
+        self.names_in(Folder::of::<T>(), folder, Some(page)).await
+    }
+
+    async fn names_in(
+        &self,
+        folder: Folder,
+        below: &str,
+        page: Option<&Page>,
+    ) -> Result<Vec<String>, Failure> {
+        let path = folder.place(below.trim_matches('/'));
+        if let Some(page) = page.filter(|page| !page.is_whole()) {
+            return self.list_page(&path, page).await;
         }
-        let folder = place::<T>(folder.trim_matches('/'));
-        self.list_page(&folder, page).await
+        if !folder.is_versioned {
+            return self.list(&path).await;
+        }
+        // First the version: a change between the two then fails the command.
+        self.has(&folder.version_path(), false).await?;
+        self.rows.list_versioned(&path).await
     }
 
     /// A page of the sorted labels of all `T`s.

@@ -1,10 +1,15 @@
 //! A table of endpoints. A row is one operation on one path, and everything that must know about an endpoint reads its row.
 
-use std::{collections::BTreeMap, future::ready, pin::Pin, time::Duration};
+mod call;
+
+use std::{collections::BTreeMap, future::ready, time::Duration};
 
 use futures_util::FutureExt as _;
 use schemars::JsonSchema;
+use serde_json::Value;
 
+use self::call::{Call, answering, call, call_with_stored, failed, start};
+pub use self::call::{Handler, Pending};
 pub use super::row::{Row, Where, Who, is_name};
 use super::{
     Answer, Ask, Cx, Failure, Feature, Lease, Operation, Renewed, Reply, Request, Rights,
@@ -16,62 +21,6 @@ use super::{
     shape::shape,
     unsupported::{self, Unsupported},
 };
-
-/// An `async fn(Cx<'_>, A) -> Result<R, Failure>`. The lifetime is a parameter so that its future may borrow what `Cx`
-/// borrows: nothing is cloned for a request.
-pub trait Handler<'a, E, A, R>: Send + Sync + 'static {
-    /// Calls it.
-    fn start(&self, cx: Cx<'a, E>, ask: A) -> impl Future<Output = Result<R, Failure>> + Send + 'a;
-}
-
-impl<'a, E: 'static, A, R, F, Fut> Handler<'a, E, A, R> for F
-where
-    F: Fn(Cx<'a, E>, A) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output = Result<R, Failure>> + Send + 'a,
-{
-    fn start(&self, cx: Cx<'a, E>, ask: A) -> impl Future<Output = Result<R, Failure>> + Send + 'a {
-        self(cx, ask)
-    }
-}
-
-/// An operation in progress.
-pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, Failure>> + Send + 'a>>;
-type Call<E, T> = Box<dyn for<'a> Fn(Cx<'a, E>, &[Sent<'a>]) -> Pending<'a, T> + Send + Sync>;
-
-fn call<E: Sync + 'static, A: Ask, R: 'static, T: Send + 'static>(
-    handler: impl for<'a> Handler<'a, E, A, R>,
-    finish: fn(R, Vec<String>) -> Result<T, Failure>,
-) -> Call<E, T> {
-    Box::new(move |cx, sent| {
-        let mut unknown = Vec::new();
-        let ask = crate::aside::in_place(crate::fields::is_large(sent), || {
-            A::take(sent, &mut unknown)
-        });
-        match ask.map(|ask| handler.start(cx, ask)) {
-            // Not an `async` block, which would have room for `work` twice.
-            Ok(work) => Box::pin(work.map(move |reply| finish(reply?, unknown))),
-            Err(failure) => Box::pin(ready(Err(failure))),
-        }
-    })
-}
-
-/// As [`call`], for a handler whose fields were stored with a token or a lease. It does not run if one of them is unknown: see
-/// [`record`](crate::record).
-fn call_with_stored<E: Sync + 'static, A: Ask, T: Send + 'static>(
-    kind: &'static str,
-    handler: impl for<'a> Handler<'a, E, A, T>,
-) -> Call<E, T> {
-    Box::new(move |cx, stored| {
-        let mut unknown = Vec::new();
-        match A::take(stored, &mut unknown) {
-            Ok(fields) if unknown.is_empty() => Box::pin(handler.start(cx, fields)),
-            Ok(_) => Box::pin(ready(Err(Failure::Internal(format!(
-                "the internal data of a {kind} was written by a newer version"
-            ))))),
-            Err(failure) => Box::pin(ready(Err(failure))),
-        }
-    })
-}
 
 /// A row and what carries it out.
 pub struct Endpoint<E = ()> {
@@ -91,36 +40,15 @@ macro_rules! operations {
             handler: impl for<'a> Handler<'a, E, A, R>,
             help: &'static str,
         ) -> Endpoint<E> {
-            let row = Row {
-                operation: Operation::$operation,
-                pattern,
-                help,
-                who: Who::Capable,
-                runs: Where::Anywhere,
-                only_reads: !Operation::$operation.is_write(),
-                looks_up: false,
-                may_be_repeated: true,
-                changes_rights: false,
-                has_effects: false,
-                changes_mounts: false,
-                changes_other_system: false,
-                checks_existence: false,
-                takes_bytes: false,
-                answers_head: false,
-                aliases: &[],
-                unsupported: Vec::new(),
-                listed: true,
-                ask: $shape::<A::Fields>,
-                answer: shape::<R::Body>,
-            };
-            Endpoint { row, call: call(handler, |reply: R, unknown| Ok(reply.answer()?.warn_of(&unknown))), exists: None, since: None, stores_pem: false, equivalents: None }
+            let call = answering(start(handler));
+            Endpoint::new(Operation::$operation, pattern, help, call, $shape::<A::Fields>, shape::<R::Body>)
         }
     )*};
 }
 operations! {
     /// GET.
     read Read shape
-    /// LIST. It takes `limit` and `after` besides the handler's fields: see [`page`].
+    /// LIST. It takes `limit` and `after` besides the handler's fields: see [`page`](crate::page).
     list List paged_shape
     /// PUT or POST.
     write Write shape
@@ -131,6 +59,47 @@ operations! {
 }
 
 impl<E: Sync + 'static> Endpoint<E> {
+    #[inline(never)]
+    fn new(
+        operation: Operation,
+        pattern: &'static str,
+        help: &'static str,
+        call: Call<E, Answer>,
+        ask: fn() -> Value,
+        answer: fn() -> Value,
+    ) -> Self {
+        let row = Row {
+            operation,
+            pattern,
+            help,
+            who: Who::Capable,
+            runs: Where::Anywhere,
+            only_reads: !operation.is_write(),
+            looks_up: false,
+            may_be_repeated: true,
+            changes_rights: false,
+            has_effects: false,
+            changes_mounts: false,
+            changes_other_system: false,
+            checks_existence: false,
+            takes_bytes: false,
+            answers_head: false,
+            aliases: &[],
+            unsupported: Vec::new(),
+            listed: true,
+            ask,
+            answer,
+        };
+        Self {
+            row,
+            call,
+            exists: None,
+            since: None,
+            stores_pem: false,
+            equivalents: None,
+        }
+    }
+
     /// Instead of whoever has the capability.
     #[must_use]
     pub fn who(mut self, who: Who) -> Self {
@@ -314,7 +283,7 @@ impl<E: Sync + 'static> Endpoint<E> {
     /// Makes what is not there: then `create` is needed, else `update`. Without this always `update`.
     #[must_use]
     pub fn creates_unless<A: Ask>(mut self, exists: impl for<'a> Handler<'a, E, A, bool>) -> Self {
-        self.exists = Some(call(exists, |exists, _| Ok(exists)));
+        self.exists = Some(call(start(exists)));
         self.row.checks_existence = true;
         self
     }
@@ -361,17 +330,21 @@ impl<E: Sync + 'static> Endpoints<E> {
     ///
     /// # Panics
     /// When two rows are the same or cannot be told apart: a mistake in the table, found by any test.
-    #[expect(
-        clippy::panic,
-        reason = "a table is written in code, and made once at the start"
-    )]
     #[must_use]
     pub fn new(
         name: &'static str,
         about: &'static str,
         all: impl IntoIterator<Item = Endpoint<E>>,
     ) -> Self {
-        let all: Vec<_> = all.into_iter().collect();
+        Self::of_rows(name, about, Vec::from_iter(all))
+    }
+
+    #[expect(
+        clippy::panic,
+        reason = "a table is written in code, and made once at the start"
+    )]
+    #[inline(never)]
+    fn of_rows(name: &'static str, about: &'static str, all: Vec<Endpoint<E>>) -> Self {
         let mut patterns = BTreeMap::<_, Path>::new();
         for (at, Endpoint { row, .. }) in all.iter().enumerate() {
             let path = patterns.entry(row.pattern).or_default();
@@ -403,7 +376,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         table
     }
 
-    #[expect(clippy::panic, reason = "see `new`")]
+    #[expect(clippy::panic, reason = "see `of_rows`")]
     fn add(&mut self, pattern: &'static str, path: Path) {
         let mut insert = |pattern: &str, path: &Path| {
             if let Err(error) = self.paths.insert(pattern, path.clone()) {
@@ -536,7 +509,7 @@ impl<E: Sync + 'static> Endpoints<E> {
     /// by itself what is due; what fails is done the next time. [`Transaction::save`] makes several transactions of it.
     #[must_use]
     pub fn regularly(mut self, every: Duration, work: impl for<'a> Handler<'a, E, (), ()>) -> Self {
-        self.regular = Some((every, call(work, |(), _| Ok(()))));
+        self.regular = Some((every, call(start(work))));
         self
     }
 
@@ -556,7 +529,7 @@ impl<E: Sync + 'static> Endpoints<E> {
     /// Which role a login is for, from what it says, so that quotas can tell logins apart. Empty: none that there is.
     #[must_use]
     pub fn tells_roles_by<A: Ask>(mut self, role: impl for<'a> Handler<'a, E, A, String>) -> Self {
-        self.role = Some(call(role, |role, _| Ok(role)));
+        self.role = Some(call(start(role)));
         self
     }
 
@@ -668,8 +641,7 @@ impl<E: Sync + 'static> Endpoints<E> {
             store,
             request,
         };
-        self.start(cx)
-            .unwrap_or_else(|failure| Box::pin(ready(Err(failure))))
+        self.start(cx).unwrap_or_else(failed)
     }
 
     /// Runs the existence check of the request's endpoint, if it has one.

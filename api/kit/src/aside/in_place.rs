@@ -25,14 +25,28 @@ static THREADS: LazyLock<Option<ThreadPool>> = LazyLock::new(|| {
 
 /// Runs `work` now. If it `is_heavy`, other tasks do not wait for it. For the later stages of a request, which [`in_turn`] has paced.
 pub fn in_place<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
+    let (mut work, mut result) = (Some(work), None);
+    run_once(is_heavy, &mut || {
+        if let Some(work) = work.take() {
+            result = Some(work());
+        }
+    });
+    match result {
+        Some(result) => result,
+        None => unreachable!("`run_once` calls its work"),
+    }
+}
+
+/// Not generic: Tokio and Rayon generate some kilobytes of code for each type of closure.
+fn run_once(is_heavy: bool, work: &mut (dyn FnMut() + Send)) {
     let has_threads = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
     if is_heavy && Handle::try_current().is_ok_and(has_threads) {
         tokio::task::block_in_place(|| match &*THREADS {
             Some(threads) => threads.install(work),
             None => work(),
-        })
+        });
     } else {
-        work()
+        work();
     }
 }
 

@@ -3,7 +3,7 @@
 //! Invariant: no job runs or is dropped under the lock, which request threads take too.
 
 use std::{
-    any::TypeId,
+    any::{Any, TypeId},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
     time::Instant,
@@ -21,6 +21,9 @@ const JOBS: &str = "strongroom.cpu_pool_jobs";
 const WAIT: &str = "strongroom.cpu_pool_wait_seconds";
 const FULL: Failure =
     Failure::Overloaded("too many CPU-intensive requests of this kind are queued; try again");
+
+type Done = Box<dyn Any + Send>;
+type Work = Box<dyn FnOnce() -> Done + Send>;
 
 pub(super) struct Pool {
     state: Mutex<State>,
@@ -87,11 +90,23 @@ impl Pool {
         class: Class,
         work: F,
     ) -> Result<T, Failure> {
+        let closure = TypeId::of::<F>();
+        let work: Work = Box::new(move || Box::new(work()));
+        match self.run_erased(Kind { closure, class }, work).await {
+            Ok(done) => match done.downcast() {
+                Ok(done) => Ok(*done),
+                Err(_) => unreachable!("`work` returns a `T`"),
+            },
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Not generic, so that the channel is compiled once.
+    async fn run_erased(self: &Arc<Self>, kind: Kind, work: Work) -> Result<Done, Failure> {
         let (sender, result) = oneshot::channel();
         let submitted = Instant::now();
         let job = Box::new(move || drop(sender.send((submitted.elapsed(), work()))));
-        let closure = TypeId::of::<F>();
-        let ticket = self.submit(Kind { closure, class }, job)?;
+        let ticket = self.submit(kind, job)?;
         let panicked = |_| Failure::Internal("a job in the CPU pool panicked".to_owned());
         let (waited, done) = result.await.map_err(panicked)?;
         // Nothing to cancel, and the thread that has just finished is about to take the lock.
