@@ -145,7 +145,7 @@ mod tests {
     use serde::{Deserialize, Serialize};
 
     use super::*;
-    use crate::{Seconds, reference::shape};
+    use crate::{Seconds, shape::shape};
 
     #[derive(Default, Serialize, Deserialize, JsonSchema)]
     #[serde(rename_all = "lowercase")]
