@@ -201,10 +201,7 @@ fn into_struct<T: DeserializeOwned>(
 
 /// Whether the type of this field of `T` has a value for `null`. Serde reveals a field's type only by decoding it.
 fn takes_null<T: DeserializeOwned>(field: &Sent<'_>) -> bool {
-    is_accepted(field, |wanted| match T::deserialize(wanted) {
-        Ok(_) => None,
-        Err(wrong) => Some(wrong),
-    })
+    is_accepted(field, |wanted| T::deserialize(wanted).err())
 }
 
 fn is_accepted(field: &Sent<'_>, error_of: fn(Wanted<'_, '_>) -> Option<Wrong>) -> bool {
