@@ -4,6 +4,9 @@ use std::{io, ops::Deref};
 
 use zeroize::Zeroize as _;
 
+/// With so many bytes a batch is full; a buffer keeps twice as many when it is empty.
+pub(super) const BATCH: usize = 256 << 10;
+
 /// Wipes what it held when it grows, is truncated or is dropped. Its spare capacity never holds data, so only used bytes are wiped.
 #[derive(Default)]
 pub(super) struct Buffer(Vec<u8>);

@@ -30,9 +30,9 @@ use rustix::fs::{Advice, fadvise};
 use zeroize::{Zeroize as _, Zeroizing};
 
 use super::{
+    buffer::BATCH,
     chain::{self, Link, MAX_LINE},
     settings::{MAX_PREFIX, SocketKind, Target},
-    writer::BATCH,
 };
 
 const SYSLOG: &str = "/dev/log";

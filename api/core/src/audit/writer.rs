@@ -23,12 +23,15 @@ use tokio::{
     time::{timeout, timeout_at},
 };
 
-use super::{buffer::Buffer, measure::METRICS, settings::Target, sink::Sink};
+use super::{
+    buffer::{BATCH, Buffer},
+    measure::METRICS,
+    settings::Target,
+    sink::Sink,
+};
 
 /// Bytes that may wait: a hundred times what a full batch has, and a few records of the largest size.
 const ROOM: usize = 32 << 20;
-/// With so many bytes a batch is full; a buffer keeps twice as many when it is empty.
-pub(super) const BATCH: usize = 256 << 10;
 /// What a record takes besides its text, bytes, generously.
 const OVERHEAD: usize = 256;
 /// For this part of the patience a batch takes more records, and room is waited for.

@@ -5,6 +5,7 @@ mod namespace_removal;
 mod poll;
 pub(crate) mod rewrap;
 pub mod seal_wrap;
+mod step;
 pub(crate) mod sweep;
 mod token_cleanup;
 mod workers;

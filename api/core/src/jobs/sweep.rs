@@ -8,18 +8,19 @@
 //! - Work is done in bounded steps, each of which leaves a note of what is left. A leader that dies in between leaves the rest to the next.
 //! - Nothing keeps the rest from being cleared away: not how much there is, not a damaged entry, not a clock that was wrong for a while.
 
-use std::{
-    collections::BTreeSet,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use metrics::{counter, describe_counter};
 
-use super::{import_reminder::Reminder, token_cleanup::Cleanup, workers::Workers};
+use super::{
+    import_reminder::Reminder,
+    step::{STEPS, TOGETHER, commit, deadline, read},
+    token_cleanup::Cleanup,
+    workers::Workers,
+};
 use crate::{
     message::error::ApiError,
-    ports::{BarrierError, Expect, RequestId, replication::DrMode},
+    ports::{BarrierError, Expect, replication::DrMode},
     state::{
         core::Core,
         leases, rights,
@@ -29,12 +30,6 @@ use crate::{
     sys::cluster::versions,
 };
 
-/// For a step.
-const STEP: Duration = Duration::from_secs(10);
-/// What one command ends or removes.
-pub(super) const TOGETHER: usize = 100;
-/// Steps after which something else has its turn.
-pub(super) const STEPS: usize = 100;
 /// The first bucket that may not be empty.
 const NEXT: &str = "sys/expiry-next";
 /// Empty buckets after which that is written down, though nothing was found.
@@ -108,17 +103,6 @@ async fn is_secondary(storage: &Storage) -> Result<bool, BarrierError> {
         barrier.catch_up().await?;
     }
     Ok(barrier.dr_role().is_secondary())
-}
-
-fn deadline() -> Instant {
-    Instant::now() + STEP
-}
-
-pub(super) async fn commit(storage: &Storage, batch: Batch) -> Result<(), ApiError> {
-    storage
-        .commit_maintenance(batch, &RequestId::random(), deadline())
-        .await?;
-    Ok(())
 }
 
 /// How far the leader is with what has expired.
@@ -234,17 +218,4 @@ async fn end_expired(
         counter!(EXPIRED, "namespace" => mounts.namespace_of(&path).metric_label()).increment(1);
     }
     Ok(())
-}
-
-/// A token's entry; `None` too if nobody will ever be able to read it.
-pub(super) async fn read(storage: &Storage, id: &str) -> Result<Option<token::Read>, StorageError> {
-    match token::read(storage, id).await {
-        Err(StorageError::Malformed(_) | StorageError::Barrier(BarrierError::Damaged)) => {
-            tracing::warn!(
-                "the entry of an expired or revoked token is damaged and cannot be cleaned up"
-            );
-            Ok(None)
-        }
-        other => other,
-    }
 }

@@ -6,7 +6,7 @@
 
 use super::{
     poll::Poll,
-    sweep::{STEPS, TOGETHER, commit, read},
+    step::{STEPS, TOGETHER, commit, read},
 };
 use crate::{
     message::error::ApiError,

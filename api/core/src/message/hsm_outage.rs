@@ -1,11 +1,11 @@
 //! Tells a request that failed for want of this node's HSM from other failures with status 503.
 //!
-//! Engines pass errors on as a [`Failure`](strongroom_kit::Failure), which has no variant for that and cannot get one without breaking its
+//! Engines pass errors on as a [`Failure`], which has no variant for that and cannot get one without breaking its
 //! users. So the cause is recorded beside the error, in the task that serves the request. Outside a request nothing is recorded.
 
 use std::cell::Cell;
 
-use super::error::ApiError;
+use strongroom_kit::Failure;
 
 #[derive(Default)]
 struct Trace {
@@ -24,15 +24,15 @@ pub(crate) fn scope<F: Future>(request: F) -> impl Future<Output = F::Output> {
 }
 
 /// The error for a call that this node's HSM has not served.
-pub(crate) fn error(why: String) -> ApiError {
+pub(crate) fn error(why: String) -> Failure {
     let _ = TRACE.try_with(|trace| trace.has_failed.set(true));
-    ApiError::Unavailable(why)
+    Failure::Unavailable(why)
 }
 
 /// Whether the HSM has caused `error`, and the request may be executed again. True once for each failure.
-pub(crate) fn take_retryable(error: &ApiError) -> bool {
+pub(crate) fn take_retryable(error: &Failure) -> bool {
     let take = |trace: &Trace| trace.has_failed.take() && !trace.is_unrepeatable.get();
-    matches!(error, ApiError::Unavailable(_)) && TRACE.try_with(take).unwrap_or(false)
+    matches!(error, Failure::Unavailable(_)) && TRACE.try_with(take).unwrap_or(false)
 }
 
 /// Records that the request may have had an effect which its ID does not deduplicate, such as one in another system.
@@ -60,9 +60,9 @@ mod tests {
     async fn only_an_hsm_failure_without_effects_is_retryable() {
         assert!(!take_retryable(&error(String::new())), "no request");
         scope(async {
-            assert!(!take_retryable(&ApiError::Unavailable(String::new())));
+            assert!(!take_retryable(&Failure::Unavailable(String::new())));
             let failure = error(String::new());
-            assert!(!take_retryable(&ApiError::OutcomeUnknown));
+            assert!(!take_retryable(&Failure::OutcomeUnknown));
             assert!(take_retryable(&failure));
             assert!(!take_retryable(&failure));
             forbid_retry();

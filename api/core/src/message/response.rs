@@ -15,10 +15,9 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::Full;
 use serde::Serialize;
 use serde_json::{Map, Value};
-use strongroom_kit::{self as kit, Envelope, Secret, Text, answer::text};
+use strongroom_kit::{self as kit, Envelope, Failure as ApiError, Secret, Text, answer::text};
 use zeroize::Zeroizing;
 
-use super::error::ApiError;
 use crate::ports::{BoxError, Stream};
 
 /// Longest body that is remembered with a command, bytes; a longer one leaves only that there was one.

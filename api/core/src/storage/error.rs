@@ -1,7 +1,9 @@
 //! Why a value was not read or written.
 
-use super::MAX_LISTED;
 use crate::ports::{BarrierError, StoreError};
+
+/// Names one listing may return; more is refused rather than cut off.
+pub const MAX_LISTED: usize = 1_000_000;
 
 /// Why a value was not read or written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -10,16 +10,13 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Storage, StorageError};
+use super::{MAX_LISTED, Storage, StorageError};
 use crate::ports::Timer;
 
 static LIST: Timer = Timer::new(
     "vault.barrier.list",
     "Time to list and decrypt the names in a folder, in milliseconds",
 );
-
-/// Names one listing may return; more is refused rather than cut off.
-pub const MAX_LISTED: usize = 1_000_000;
 
 /// What a listing has found so far.
 #[derive(Default)]

@@ -39,9 +39,8 @@ use self::cache::{CACHE_BYTES, Caches, FREQUENT_KEYS, PARSED_BYTES, cache};
 pub use self::{
     batch::{Batch, PARTLY_WRAPPED},
     commit::Guard,
-    error::StorageError,
+    error::{MAX_LISTED, StorageError},
     layer::Layer,
-    list::MAX_LISTED,
     local::LOCAL_PATHS,
 };
 pub(crate) use self::{
