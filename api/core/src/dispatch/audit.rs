@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use strongroom_kit::Answer;
-
 use super::{
     Mode,
     authorize::{Authorized, Refused, Work},
-    commit, measure,
+    command, measure,
+    outcome::{Done, Outcome},
     route::Routed,
     secondary,
     token_use::{self, TokenUse},
@@ -15,11 +14,8 @@ use super::{
 };
 use crate::{
     audit::{AuditError, Queued},
-    message::{
-        error::{ApiError, OverHttp as _},
-        response::{self, Wrapped},
-    },
-    state::{rights::Caller, token::Issued},
+    message::error::ApiError,
+    state::rights::Caller,
     sys::{Table, diagnostics::metrics},
 };
 
@@ -32,36 +28,6 @@ pub(super) struct Audited<'a> {
     trail: Option<Box<Trail<'a>>>,
     /// The request record, if nobody has waited for it yet.
     queued: Option<Queued>,
-}
-
-/// What a request has led to, before that is recorded.
-pub(super) enum Outcome {
-    /// With the HTTP response, if that is fixed already: it was committed, or is streamed.
-    Handled(Response, Option<Done>),
-    /// The response that an earlier copy of the request committed.
-    Replayed(Done),
-}
-
-/// A handler's response, with what the pipeline has added.
-pub(super) struct Response {
-    pub(super) answer: Answer,
-    pub(super) issued: Option<Box<Issued>>,
-    /// The wrapping token that is returned in its place.
-    pub(super) wrapped: Option<Box<Wrapped>>,
-}
-
-impl Outcome {
-    /// Whether this execution returns a secret with a lease.
-    pub(super) fn has_lease(&self) -> bool {
-        matches!(self, Self::Handled(response, _) if response.answer.lease.is_some())
-    }
-}
-
-/// A response that may be sent.
-pub(crate) struct Done {
-    pub(crate) answer: response::Answer,
-    /// Log index of its command; 0: it had none.
-    pub(crate) index: u64,
 }
 
 fn subject<'a>(routed: &Routed<'a>, caller: Option<&'a Caller>, creates: bool) -> Subject<'a> {
@@ -147,7 +113,7 @@ pub(super) async fn refusal(refused: Refused<'_>) -> Result<Done, ApiError> {
         written(routed, trail.request(Some(&error))).await?;
     }
     let token_use = TokenUse::in_command(routed, caller);
-    let outcome = commit::refuse(routed, &token_use, error).await;
+    let outcome = command::refuse(routed, &token_use, error).await;
     respond(routed, trail.as_ref(), outcome).await
 }
 
@@ -180,7 +146,7 @@ async fn respond(
             if let Some(trail) = trail {
                 Box::pin(written(routed, trail.response(&response))).await?;
             }
-            let done = done.map_or_else(|| response.take_done(routed), Ok);
+            let done = done.map_or_else(|| response.take_done(&routed.api.request_id), Ok);
             // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
             if let Some(data) = &mut response.answer.data {
                 data.clear();
@@ -201,28 +167,5 @@ async fn respond(
             }
             Err(error)
         }
-    }
-}
-
-impl Response {
-    /// The HTTP response, as a copy.
-    pub(super) fn render(&self, request_id: &str) -> Result<response::Answer, ApiError> {
-        match (&self.answer.refusal, &self.wrapped) {
-            // What it has written, wrong passwords for one, is kept all the same.
-            (Some(failure), _) => Ok(ApiError::clone(failure).into_answer(false)),
-            (None, Some(wrapped)) => response::Answer::wrapped(wrapped),
-            (None, None) => response::Answer::of(&self.answer, request_id),
-        }
-    }
-
-    /// The same for a response that was not committed: long data are moved into it.
-    fn take_done(&mut self, routed: &Routed<'_>) -> Result<Done, ApiError> {
-        let id = routed.api.request_id.to_string();
-        let answer = if self.answer.refusal.is_some() || self.wrapped.is_some() {
-            self.render(&id)?
-        } else {
-            response::Answer::taking(&mut self.answer, &id)?
-        };
-        Ok(Done { answer, index: 0 })
     }
 }

@@ -9,8 +9,7 @@ use strongroom_kit::{Operation, Who};
 
 use super::{
     Mode,
-    audit::{Outcome, Response},
-    authorize::Authorized,
+    outcome::{Outcome, Response},
     route::{Routed, Target},
 };
 use crate::{message::error::ApiError, ports::Timer, state::usage::ttl_label};
@@ -80,13 +79,14 @@ pub(super) fn outcome(routed: &Routed<'_>, outcome: &Result<Outcome, ApiError>) 
 
 /// Times the handle and commit stages, which started at `began`. A token is created from `issuing` on.
 pub(super) fn executed(
-    authorized: &Authorized<'_>,
+    routed: &Routed<'_>,
     target: Target<'_>,
+    creates: bool,
     outcome: &Result<Outcome, ApiError>,
     began: Instant,
     issuing: Instant,
 ) {
-    let Routed { api, mode, .. } = authorized.routed;
+    let Routed { api, mode, .. } = routed;
     let is_final = match outcome {
         Ok(Outcome::Handled(_, Some(_))) => true,
         Err(ApiError::NotLeader | ApiError::NoLeader | ApiError::Overtaken) => false,
@@ -96,9 +96,7 @@ pub(super) fn executed(
         return;
     }
     let time = began.elapsed();
-    target
-        .mount
-        .record_request(api.operation, authorized.creates, time);
+    target.mount.record_request(api.operation, creates, time);
     let Ok(Outcome::Handled(response, _)) = outcome else {
         return;
     };

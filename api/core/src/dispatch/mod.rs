@@ -19,6 +19,7 @@ mod audit;
 mod authenticate;
 mod authorize;
 mod boundary;
+mod command;
 mod commit;
 mod conditional;
 mod context;
@@ -29,6 +30,7 @@ mod limit;
 mod login;
 mod measure;
 mod origin;
+mod outcome;
 mod replay;
 mod request;
 mod route;
@@ -39,21 +41,21 @@ mod wrap;
 
 use std::{sync::Arc, time::Instant};
 
-pub(crate) use self::{
-    audit::Done,
-    context::for_itself,
-    limit::limit,
-    replay::Replay,
-    request::{ApiRequest, Mode},
-    route::{Facts, facts},
-};
 use self::{
-    audit::{Audited, Outcome},
+    audit::Audited,
     authenticate::authenticate,
     authorize::{Decision, Work, authorize},
     handle::Execution,
+    outcome::Outcome,
     route::Target,
     token_use::TokenUse,
+};
+pub(crate) use self::{
+    context::for_itself,
+    limit::limit,
+    outcome::{Done, Replay},
+    request::{ApiRequest, Mode},
+    route::{Facts, facts},
 };
 use crate::{message::error::ApiError, state::core::Core, sys::Node};
 
@@ -96,7 +98,8 @@ pub(crate) async fn execute(
 /// The handle and commit stages.
 async fn run(audited: &Audited<'_>, target: Target<'_>) -> Result<Outcome, ApiError> {
     let began = Instant::now();
-    let token_use = TokenUse::begin(audited, target).await?;
+    let authorized = audited.authorized;
+    let token_use = TokenUse::begin(authorized.routed, authorized.caller, target).await?;
     let guarded = handle::guarded_storage(audited)?;
     let execution = Execution::new(audited, target, &token_use, guarded.as_ref());
     let mut issuing = began;
@@ -114,14 +117,15 @@ async fn run(audited: &Audited<'_>, target: Target<'_>) -> Result<Outcome, ApiEr
         }
         Err(error) => Box::pin(execution.refuse(error)).await,
     };
-    measure::executed(audited.authorized, target, &outcome, began, issuing);
+    let (routed, creates) = (authorized.routed, authorized.creates);
+    measure::executed(routed, target, creates, &outcome, began, issuing);
     if !outcome.as_ref().is_ok_and(Outcome::has_lease) {
-        execution.early.abandon(execution.routed.core).await;
+        execution.early.abandon(routed.core).await;
     }
     if token_use.is_last()
-        && let Some(remembered) = commit::last_response(execution.routed, &outcome)
+        && let Some(remembered) = commit::last_response(routed, &outcome)
     {
-        Box::pin(token_use.remove_token(execution.routed, &remembered)).await;
+        Box::pin(token_use.remove_token(routed, &remembered)).await;
     }
     outcome
 }

@@ -11,7 +11,7 @@ use strongroom_kit::Fields;
 use zeroize::Zeroizing;
 
 use super::{
-    audit::{Done, Outcome},
+    outcome::{Done, Outcome, Replay},
     route::Routed,
 };
 use crate::message::{error::ApiError, response::Answer};
@@ -22,18 +22,7 @@ const MAX_AGE: Duration = Duration::from_secs(600);
 /// When the response was committed, in seconds since the Unix epoch. Remembered as one of its headers, which every version can read.
 static COMMITTED_AT: HeaderName = HeaderName::from_static("x-strongroom-committed-at");
 
-/// A remembered response.
-pub(crate) struct Replay {
-    /// Log index of its command.
-    pub(super) index: u64,
-    remembered: Zeroizing<Vec<u8>>,
-}
-
 impl Replay {
-    pub(crate) fn new(index: u64, remembered: Zeroizing<Vec<u8>>) -> Self {
-        Self { index, remembered }
-    }
-
     pub(super) fn outcome(&self) -> Result<Outcome, ApiError> {
         let mut answer = Answer::remembered(&self.remembered)?;
         answer.headers.remove(&COMMITTED_AT);

@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use strongroom_kit::{Feature, Operation, Row, Where, Who};
+use serde_json::{Map, Value};
+use strongroom_kit::{Feature, Fields, Operation, Row, Where, Who, encoding};
+use zeroize::Zeroizing;
 
-use super::{ApiRequest, Mode, boundary, secondary};
+use super::{ApiRequest, Mode, boundary};
 use crate::{
     message::error::ApiError,
     state::{
@@ -14,6 +16,9 @@ use crate::{
     },
     sys::{self, Node, Table},
 };
+
+/// The request field that can carry the token instead of a header, on a DR secondary.
+const TOKEN_FIELD: &str = "dr_operation_token";
 
 /// What is known of an endpoint before the request is carried out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +115,24 @@ fn trimmed_request(mounts: &MountTable, api: &ApiRequest) -> Option<Box<ApiReque
     }))
 }
 
+/// The request with [`TOKEN_FIELD`] as its token, which is what policies, handlers and audit devices then see. `None` without the field.
+fn with_token_from_field(api: &ApiRequest) -> Option<Box<ApiRequest>> {
+    let field = api.fields.get(TOKEN_FIELD)?;
+    let token = field.as_str().map(encoding::trimmed);
+    let token = token.filter(|token| !token.is_empty() && api.operation.has_body());
+    let token = token.map(|token| Zeroizing::new(token.to_owned()));
+    let others = api.fields.iter().filter(|(name, _)| *name != TOKEN_FIELD);
+    let others: Map<String, Value> = others
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect();
+    Some(Box::new(ApiRequest {
+        token: token.or_else(|| api.token.clone()),
+        caller: None,
+        fields: Fields::from(others),
+        ..api.clone()
+    }))
+}
+
 /// The mount table that a request is decided on.
 pub(super) struct Resolved {
     mounts: Arc<MountTable>,
@@ -154,7 +177,7 @@ pub(super) async fn resolve(
     let mounts = core.mounts().current(core.storage()).await?;
     core.audit().follow(mounts.audit.0, &mounts.audit.1);
     if on_secondary {
-        let moved = secondary::with_token_from_field(api);
+        let moved = with_token_from_field(api);
         return Ok(Resolved {
             mounts,
             moved,

@@ -7,9 +7,7 @@
 
 use std::net::IpAddr;
 
-use serde_json::{Map, Value};
-use strongroom_kit::{Fields, Operation, Rights, Where, encoding};
-use zeroize::Zeroizing;
+use strongroom_kit::{Operation, Rights, Where};
 
 use super::{ApiRequest, route::Routed};
 use crate::{
@@ -19,9 +17,6 @@ use crate::{
     state::{core::Core, rights::Caller, token},
     sys::{self, Node},
 };
-
-/// The request field that can carry the token instead of a header.
-const TOKEN_FIELD: &str = "dr_operation_token";
 
 /// Patterns below `sys/` that need no token, besides those that a node serves while it is sealed.
 const OPEN: &[&str] = &[
@@ -124,24 +119,6 @@ pub(super) async fn applies(core: &Core, api: &ApiRequest) -> Result<bool, ApiEr
         return Err(error.into());
     }
     Ok(barrier.dr_role().is_secondary())
-}
-
-/// The request with [`TOKEN_FIELD`] as its token, which is what policies, handlers and audit devices then see. `None` without the field.
-pub(super) fn with_token_from_field(api: &ApiRequest) -> Option<Box<ApiRequest>> {
-    let field = api.fields.get(TOKEN_FIELD)?;
-    let token = field.as_str().map(encoding::trimmed);
-    let token = token.filter(|token| !token.is_empty() && api.operation.has_body());
-    let token = token.map(|token| Zeroizing::new(token.to_owned()));
-    let others = api.fields.iter().filter(|(name, _)| *name != TOKEN_FIELD);
-    let others: Map<String, Value> = others
-        .map(|(name, value)| (name.clone(), value.clone()))
-        .collect();
-    Some(Box::new(ApiRequest {
-        token: token.or_else(|| api.token.clone()),
-        caller: None,
-        fields: Fields::from(others),
-        ..api.clone()
-    }))
 }
 
 /// Why the request is refused before its token is looked up.

@@ -13,7 +13,6 @@ use strongroom_kit::Who;
 
 use super::{
     Mode,
-    audit::Audited,
     route::{Routed, Target},
 };
 use crate::{
@@ -60,10 +59,13 @@ impl<'a> TokenUse<'a> {
         counted.map_or(Self::Free, Self::Pending)
     }
 
-    /// Commits the use now if the handler has effects outside its transaction.
-    pub(super) async fn begin(audited: &Audited<'a>, target: Target<'_>) -> Result<Self, ApiError> {
-        let routed = audited.authorized.routed;
-        match Self::in_command(routed, audited.authorized.caller) {
+    /// Commits the use now if the handler has effects outside its transaction. Only after the request is audited.
+    pub(super) async fn begin(
+        routed: &Routed<'_>,
+        caller: Option<&'a Caller>,
+        target: Target<'_>,
+    ) -> Result<Self, ApiError> {
+        match Self::in_command(routed, caller) {
             Self::Pending(caller) if target.row.is_some_and(|row| row.has_effects) => {
                 let known = Box::pin(take(routed)).await?;
                 let standing = Arc::clone(&caller.standing);

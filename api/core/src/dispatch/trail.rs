@@ -11,7 +11,7 @@ use strongroom_kit::{
     answer::{object_text, text, value_text},
 };
 
-use super::{ApiRequest, audit::Response, replay};
+use super::{ApiRequest, outcome::Response, replay};
 use crate::{
     audit::{Answered, Audit, Auth, AuthKey, Begun, Mount, Queued, Record, Wrapped, operation},
     message::error::{ApiError, OverHttp as _},
