@@ -15,7 +15,7 @@ use super::{
 use crate::{
     audit::{AuditError, Queued},
     message::error::ApiError,
-    state::rights::Caller,
+    state::token::Caller,
     sys::{Table, diagnostics::metrics},
 };
 

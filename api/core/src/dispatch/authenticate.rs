@@ -5,10 +5,7 @@ use strongroom_kit::Who;
 use super::{Mode, route::Routed, secondary, token_use};
 use crate::{
     message::error::{ApiError, invalid_token},
-    state::{
-        rights::Caller,
-        token::{self, TokenEntry},
-    },
+    state::token::{self, Caller, TokenEntry},
 };
 
 /// A request whose token has been checked against this node's state.
@@ -81,7 +78,7 @@ async fn holder(routed: &Routed<'_>) -> Result<Result<Caller, ApiError>, ApiErro
 /// called invalid: logging in again would not help.
 async fn refusal(routed: &Routed<'_>, entry: &TokenEntry) -> Result<ApiError, ApiError> {
     let is_valid = routed.mounts.is_alive(&entry.namespace)
-        && !routed.mounts.import.1.invalidates(entry)
+        && !entry.is_invalidated_by(&routed.mounts.import.1)
         && token::is_live(routed.core.storage(), entry, routed.now_ms).await?;
     Ok(if is_valid {
         ApiError::Denied

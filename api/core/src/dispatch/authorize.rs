@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     message::error::ApiError,
-    state::{mounts::MountRows, rights::Caller},
+    state::{mount_rows::MountRows, token::Caller},
     sys::{Table, access::capabilities::has_strict_policies},
 };
 

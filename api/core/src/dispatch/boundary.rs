@@ -15,7 +15,7 @@ use crate::{
         core::Core,
         mounts::{Mount, MountTable},
         namespaces::{self, Namespace},
-        rights::Caller,
+        token::Caller,
     },
     sys,
 };

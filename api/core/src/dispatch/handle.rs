@@ -17,8 +17,9 @@ use crate::{
     state::{
         leases::{Early, Owner},
         managed_keys::OfMount,
-        mounts::{self, MountRows, gather},
-        rights::Caller,
+        mount_rows::{MountRows, gather},
+        mounts,
+        token::Caller,
     },
     storage::{Batch, Guard, Storage},
     sys::{Made, Table},

@@ -13,7 +13,8 @@ use crate::{
     message::{error::ApiError, hsm_outage},
     state::{
         core::Core,
-        mounts::{Mount, MountRows, MountTable},
+        mount_rows::MountRows,
+        mounts::{Mount, MountTable},
     },
     sys::Node,
 };
@@ -40,7 +41,9 @@ pub(crate) async fn limit(
     }
     let found = mounts.route(&api.path).filter(|(mount, _)| !mount.tainted);
     let role = match found {
-        Some((mount, inside)) if facts.who == Who::Anybody && quotas.ask_for_role(mount) => {
+        Some((mount, inside))
+            if facts.who == Who::Anybody && quotas.ask_for_role(&mount.accessor) =>
+        {
             Box::pin(role(node, core, api, (&mounts, mount, inside))).await?
         }
         _ => String::new(),

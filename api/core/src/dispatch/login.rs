@@ -7,7 +7,7 @@ use super::handle::Execution;
 use crate::{
     message::error::ApiError,
     state::{
-        mounts::MountRows,
+        mount_rows::MountRows,
         token::{self, Issued, Login},
     },
     storage::Batch,

@@ -119,8 +119,8 @@ async fn run(audited: &Audited<'_>, target: Target<'_>) -> Result<Outcome, ApiEr
     };
     let (routed, creates) = (authorized.routed, authorized.creates);
     measure::executed(routed, target, creates, &outcome, began, issuing);
-    if !outcome.as_ref().is_ok_and(Outcome::has_lease) {
-        execution.early.abandon(routed.core).await;
+    if !outcome.as_ref().is_ok_and(Outcome::has_lease) && execution.early.abandon().await {
+        routed.core.sweep_soon();
     }
     if token_use.is_last()
         && let Some(remembered) = commit::last_response(routed, &outcome)

@@ -14,7 +14,10 @@ use crate::{
     audit::AuditError,
     message::error::ApiError,
     ports::replication::{DISABLED_ON_SECONDARY, DrMode},
-    state::{core::Core, rights::Caller, token},
+    state::{
+        core::Core,
+        token::{self, Caller},
+    },
     sys::{self, Node},
 };
 

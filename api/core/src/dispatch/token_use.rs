@@ -18,10 +18,7 @@ use super::{
 use crate::{
     message::error::{ApiError, invalid_token},
     ports::{Remembered, RequestId, StoreError},
-    state::{
-        rights::Caller,
-        token::{self, TokenEntry},
-    },
+    state::token::{self, Caller, TokenEntry},
     storage::{Batch, Layer, Storage, StorageError},
 };
 

@@ -15,7 +15,7 @@ use super::{ApiRequest, outcome::Response, replay};
 use crate::{
     audit::{Answered, Audit, Auth, AuthKey, Begun, Mount, Queued, Record, Wrapped, operation},
     message::error::{ApiError, OverHttp as _},
-    state::{core::Core, mounts, namespaces::Namespace, rights::Caller},
+    state::{core::Core, mounts, namespaces::Namespace, token::Caller},
 };
 
 /// Bytes of the path, and of all headers together, beyond which they are not recorded for a request without a valid token.

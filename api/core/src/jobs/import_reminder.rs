@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use metrics::{describe_gauge, gauge};
 
-use crate::state::import::Import;
+use crate::state::import_state::Import;
 
 const PAUSED: &str = "strongroom.import_paused";
 const WARN_EVERY: Duration = Duration::from_secs(600);

@@ -20,12 +20,10 @@ use crate::{
     ports::RequestId,
     state::{
         core::Core,
-        leases::{
-            DEBTS, Errand, due_queues,
-            revoke::{Clock, Settled, settle_due},
-            run,
-        },
+        errand::{Errand, run},
+        leases::{Clock, DEBTS, due_queues},
         namespaces::Namespace,
+        revocation::{Settled, settle_due},
     },
     storage::MAX_LISTED,
 };

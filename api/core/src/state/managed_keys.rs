@@ -16,11 +16,14 @@ use zeroize::Zeroizing;
 
 use super::{
     core::Core,
-    mounts::{Mount, MountRows, MountTable},
+    mount_rows::MountRows,
+    mounts::{Mount, MountTable},
 };
-use crate::message::hsm_outage;
-use crate::ports::{Kms, KmsKey, KmsKeyType, KmsPublicKey};
-use crate::storage::Storage;
+use crate::{
+    message::hsm_outage,
+    ports::{Kms, KmsKey, KmsKeyType, KmsPublicKey},
+    storage::Storage,
+};
 
 /// Bytes of a label, an id or a PIN.
 const MAX_TEXT: usize = 255;

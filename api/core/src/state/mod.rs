@@ -1,21 +1,33 @@
 //! What an unsealed node knows: [`core::Core`] and the stored records behind it. No handlers.
+//!
+//! Each layer uses only those before it:
+//! 1. What the mount table holds besides mounts: `namespaces`, `quotas`, `web`, `import_state`.
+//! 2. Records and caches, which take the storage: `mounts`, `rights`, `token`, `leases`, and `mount_rows` as engines see them.
+//! 3. `core`, which owns the caches.
+//! 4. Operations that take the core: `callers`, `managed_keys`, `errand`, `revocation`, `import`, `usage`.
 
 pub(crate) mod attempts;
 pub(crate) mod audit_budget;
 pub mod autopilot;
+mod callers;
 pub mod catalog;
 mod compiled;
 pub mod core;
 pub mod engines;
+pub(crate) mod errand;
 pub(crate) mod import;
+pub(crate) mod import_state;
 pub(crate) mod leases;
 pub(crate) mod managed_keys;
+pub(crate) mod mount_rows;
 pub mod mounts;
 pub mod namespaces;
 pub(crate) mod password_policy;
 pub mod policy;
 mod policy_names;
+mod quota_checks;
 pub(crate) mod quotas;
+pub(crate) mod revocation;
 pub(crate) mod rewrap;
 pub(crate) mod rights;
 pub mod rotation;

@@ -18,10 +18,10 @@ use crate::{
     ports::RequestId,
     state::{
         core::Core,
-        mounts::{MountRows, MountTable},
+        mount_rows::MountRows,
+        mounts::MountTable,
         namespaces::{self, Namespace},
-        rights::Caller,
-        token::{Issued, Remembered, TokenEntry},
+        token::{Caller, Issued, Remembered, TokenEntry},
         wrapped::Origin,
     },
     storage::Batch,

@@ -2,9 +2,9 @@
 
 use strongroom_kit::Failure;
 
-use super::{Import, mounts::is_built_in, progress::Progress};
+use super::{mounts::is_built_in, progress::Progress};
 use crate::{
-    state::{mounts::MountTable, policy::StoredPolicy, token},
+    state::{import_state::Import, mounts::MountTable, policy::StoredPolicy, token},
     storage::{Batch, Storage},
 };
 

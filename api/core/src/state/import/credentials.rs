@@ -7,15 +7,15 @@ use strongroom_kit::{Failure, Secret};
 use crate::{
     state::{
         leases::{self, LeaseEntry},
-        mounts::{Mount, MountRows, MountTable},
-        rights,
+        mount_rows::MountRows,
+        mounts::{Mount, MountTable},
         token::{self, TokenEntry},
     },
     storage::{Batch, Storage},
 };
 
 /// A token with more ancestors is refused.
-pub const MAX_TOKEN_ANCESTORS: usize = rights::DEEPEST;
+pub const MAX_TOKEN_ANCESTORS: usize = token::DEEPEST;
 
 /// A token, or something that belongs to one.
 #[derive(Debug, Serialize, Deserialize)]

@@ -13,7 +13,6 @@ use std::{
 use strongroom_kit::Failure;
 
 use super::{
-    Import, Phase,
     load::DATA_FOLDERS,
     mounts::is_built_in,
     progress::{Fence, Progress},
@@ -24,6 +23,7 @@ use crate::{
     ports::{Expect, RequestId},
     state::{
         core::Core,
+        import_state::{Import, Phase},
         mounts::{self, Mount, MountTable},
         namespaces,
         quotas::Quotas,

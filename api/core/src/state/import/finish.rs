@@ -8,13 +8,16 @@ use strongroom_kit::Failure;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    Import, Phase,
     progress::{PendingDevice, Progress},
     put_setting,
 };
 use crate::{
     audit::{Device, Header, MAX_HEADERS, Table},
-    state::{mounts::MountTable, rights},
+    state::{
+        import_state::{Import, Phase},
+        mounts::MountTable,
+        rights,
+    },
     storage::{Batch, Storage},
 };
 

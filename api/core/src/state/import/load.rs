@@ -14,12 +14,7 @@ use super::{
 };
 use crate::{
     ports::RequestId,
-    state::{
-        core::Core,
-        mounts::{MountRows, MountTable},
-        quotas::Quotas,
-        web::Web,
-    },
+    state::{core::Core, mount_rows::MountRows, mounts::MountTable, quotas::Quotas, web::Web},
     storage::{Batch, Layer},
 };
 

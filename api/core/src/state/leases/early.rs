@@ -21,9 +21,8 @@ use crate::{
     message::error::ApiError,
     ports::{Expect, RequestId},
     state::{
-        core::Core,
         mounts::{Mount, MountTable},
-        rights::Caller,
+        token::Caller,
     },
     storage::{Batch, Storage},
 };
@@ -167,19 +166,20 @@ impl<'a> Early<'a> {
     }
 
     /// Has what was announced revoked now, and not when its time is over: nothing was given out. Should the answer that does be committed
-    /// all the same, this is not applied.
-    pub(crate) async fn abandon(&self, core: &Core) {
+    /// all the same, this is not applied. Returns whether the sweep may have a revocation to do.
+    pub(crate) async fn abandon(&self) -> bool {
         let found = self.announced().take();
         let (Some(found), Some(owner)) = (found, self.owner.as_ref()) else {
-            return;
+            return false;
         };
         let mut batch = Batch::default();
-        if end(&found, owner.now_ms, &mut batch).is_ok() {
-            // Whatever goes wrong: its time will be over.
-            let id = RequestId::random();
-            let _ = Box::pin(self.storage.commit(batch, &id, self.deadline)).await;
-            core.sweep_soon();
+        if end(&found, owner.now_ms, &mut batch).is_err() {
+            return false;
         }
+        // Whatever goes wrong: its time will be over.
+        let id = RequestId::random();
+        let _ = Box::pin(self.storage.commit(batch, &id, self.deadline)).await;
+        true
     }
 }
 

@@ -1,7 +1,7 @@
 //! Leases of secrets that engines have issued and must revoke. Those of tokens are kept with the tokens.
 //!
 //! A lease is stored under its id, `<path that gave it out>/<name>`. When it ends, by its time, with its token or at a client's request,
-//! it leaves that place in one write and becomes a debt: something that has to be revoked, which the leader does ([`revoke`]) and tries
+//! it leaves that place in one write and becomes a debt: something that has to be revoked, which the leader does (`revocation.rs`) and tries
 //! again until it succeeds.
 //!
 //! Invariants
@@ -9,21 +9,19 @@
 //! - What has ended is no lease any more for anybody, whether it has been revoked or not.
 //! - Leases are found by time in the buckets that tokens are found in, by token, and by path. Nothing else is read, however many there are.
 
+mod clock;
 mod early;
-mod errand;
-mod pending;
+pub(super) mod pending;
 mod prefix;
-pub(crate) mod revoke;
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, Lease, Text, answer, made};
 
 pub(crate) use self::{
+    clock::Clock,
     early::{Early, Owner},
-    errand::{Errand, run},
     pending::{Pending, debts, due_queues, owes},
     prefix::end_all_under,
-    revoke::{Clock, settle_now, settle_one},
 };
 use super::token::{self, EXPIRY, LEASES};
 use crate::{
@@ -37,7 +35,7 @@ const BY_TOKEN: &str = "sys/token/lease";
 /// `<mount's UUID>/<other system>/<name>`: what is to be revoked.
 pub(crate) const DEBTS: &str = "sys/debt";
 /// The same names: now. Others wait until their turn comes again.
-const DUE: &str = "sys/debt-due";
+pub(super) const DUE: &str = "sys/debt-due";
 pub(super) const ENTRY_VERSION: u32 = 1;
 /// Characters of a lease's name, as in Vault. That of a token's lease is longer.
 const NAME_LEN: usize = 24;
@@ -45,9 +43,11 @@ const NAME_LEN: usize = 24;
 const UUID_NAME_LEN: usize = 36;
 /// What stands in front of a name in a bucket of time: a lease ends then, or a debt is due again.
 const ENDS: char = 'l';
-const AGAIN: char = 'd';
+pub(super) const AGAIN: char = 'd';
 /// Delay before a lease or debt that cannot be decoded is read again, by then perhaps by a newer version.
-const UNREADABLE_RETRY_MS: u64 = 600_000;
+pub(super) const UNREADABLE_RETRY_MS: u64 = 600_000;
+/// A debt that has waited so long is shown as irrevocable, though no attempt has failed yet.
+const PATIENCE_MS: u64 = 60_000;
 
 /// A lease as it is stored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -90,18 +90,29 @@ pub(crate) struct Debt {
     /// The lease's id.
     pub(crate) id: String,
     pub(crate) mount: String,
-    system: String,
+    pub(super) system: String,
     /// When the lease ended; milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
     /// How often it was tried in vain.
     pub(crate) attempts: u32,
     /// Why not, the last time.
     pub(crate) error: String,
-    internal: serde_json::Map<String, serde_json::Value>,
+    pub(super) internal: serde_json::Map<String, serde_json::Value>,
+}
+
+impl Debt {
+    /// Whether operators are to be told of it.
+    pub(crate) fn is_irrevocable(&self, now_ms: u64) -> bool {
+        self.attempts > 0 || self.since_ms + PATIENCE_MS < now_ms
+    }
+
+    pub(super) fn place(&self) -> String {
+        format!("{}/{}/{}", self.mount, self.system, name(&self.id))
+    }
 }
 
 /// A lease's own part of its id.
-fn name(id: &str) -> &str {
+pub(super) fn name(id: &str) -> &str {
     id.rsplit_once('/').map_or(id, |(_, name)| name)
 }
 
@@ -176,7 +187,7 @@ pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<Found>, S
     }))
 }
 
-fn json(value: &impl Serialize) -> Result<Vec<u8>, ApiError> {
+pub(super) fn json(value: &impl Serialize) -> Result<Vec<u8>, ApiError> {
     serde_json::to_vec(value)
         .map_err(|_| ApiError::Internal("failed to encode a lease as JSON".to_owned()))
 }

@@ -7,10 +7,10 @@ use crate::{
 };
 
 /// Pending revocations that are read in one step.
-pub(super) const STEP: usize = 100;
+pub(crate) const STEP: usize = 100;
 
 /// The pending revocation at `<queue>/<name>`, and the log index of its last write.
-pub(super) async fn read(
+pub(crate) async fn read(
     storage: &Storage,
     place: &str,
 ) -> Result<Option<(Debt, u64)>, StorageError> {

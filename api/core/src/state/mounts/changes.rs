@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::record;
 
-use super::{MountTable, VERSION};
+use super::VERSION;
 use crate::storage::{Batch, Layer, Storage, StorageError};
 
 const SLOTS: &str = "core/mounts-changes";
@@ -18,14 +18,14 @@ const KEPT: u64 = 1024;
 
 /// What a change was about.
 #[derive(Serialize, Deserialize)]
-struct LastChange {
+pub(super) struct LastChange {
     /// Log index of the change before it.
-    after: u64,
+    pub(super) after: u64,
     /// The mounts'; none: settings have changed.
-    uuids: Vec<String>,
+    pub(super) uuids: Vec<String>,
     /// Counts from 1. `None` below feature level 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    number: Option<u64>,
+    pub(super) number: Option<u64>,
 }
 
 /// What has happened since a version of the table.
@@ -41,18 +41,9 @@ fn slot(number: u64) -> String {
     format!("{SLOTS}/{}", number % KEPT)
 }
 
-/// Adds to `batch` that it is the next change of `table`, and is about these mounts.
-pub(super) fn note(
-    table: &MountTable,
-    uuids: Vec<String>,
-    batch: &mut Batch,
-) -> Result<(), StorageError> {
-    let change = LastChange {
-        after: table.version,
-        uuids,
-        number: table.next_number,
-    };
-    let json = serde_json::to_vec(&change).map_err(|_| StorageError::Malformed("mount table"))?;
+/// Adds the record of `change` to the batch that makes it.
+pub(super) fn note(change: &LastChange, batch: &mut Batch) -> Result<(), StorageError> {
+    let json = serde_json::to_vec(change).map_err(|_| StorageError::Malformed("mount table"))?;
     if let Some(number) = change.number {
         batch.put(slot(number), json.clone(), Layer::Barrier);
     }

@@ -10,9 +10,9 @@
 //! - No mount's path is a prefix of another's.
 //! - Changes are guarded by the version they were decided on, so of two concurrent ones the second is decided again.
 
+mod by_namespace;
 mod changes;
 mod queue;
-mod rows;
 pub(crate) mod seal_wrap;
 mod table;
 mod timers;
@@ -23,20 +23,17 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Endpoints, Failure, Lifetime, request::Lockout};
 
+pub(crate) use self::table::follow_settings;
 use self::timers::RouteTimers;
-pub(crate) use self::{
-    rows::{MountRows, NoMounts, gather},
-    table::follow_settings,
-};
 pub use self::{
     table::{MountError, MountTable, Mounts},
     timers::ROUTE_METRICS,
 };
 use super::{
+    catalog::catalog,
     engines,
     namespaces::{self, Namespace, State},
 };
-use crate::state::catalog::catalog;
 use crate::storage::{Batch, Entry, Layer, Storage, StorageError};
 
 /// What clients see as the version of every engine.

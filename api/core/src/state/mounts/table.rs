@@ -14,15 +14,18 @@ use strongroom_kit::{Feature, Kept};
 use tokio::{sync::Mutex, task::coop::consume_budget};
 
 use super::{
-    Change, ENTRY_VERSION, FOLDER, LeaseLimits, Mount, MountRows, VERSION, changes, parse, put,
+    Change, ENTRY_VERSION, FOLDER, LeaseLimits, Mount, VERSION,
+    changes::{self, LastChange},
+    parse, put,
     queue::{Queue, Turn},
 };
-use crate::state::catalog::catalog;
 use crate::{
     audit,
     message::error::ApiError,
     ports::{Expect, RequestId, StoreError, replication::DrRole},
-    state::{import::Import, namespaces::Namespace, quotas::Quotas, web::Web},
+    state::{
+        catalog::catalog, import_state::Import, namespaces::Namespace, quotas::Quotas, web::Web,
+    },
     storage::{Batch, Layer, Storage, StorageError},
 };
 
@@ -51,7 +54,7 @@ pub struct MountTable {
     /// As `namespaces`, by the namespace's ID.
     namespace_ids: Map<String, Arc<Mount>>,
     /// The number that the next change gets in the [record](changes); `None` below feature level 2.
-    pub(super) next_number: Option<u64>,
+    next_number: Option<u64>,
     /// The `sys/` mount of each namespace but the root, by the namespace's path.
     pub(crate) namespaces: Map<String, Arc<Mount>>,
     /// What is stored about auditing, and the log index of its last write.
@@ -130,6 +133,12 @@ impl MountTable {
     /// The namespace with this ID, unless it is the root.
     pub(crate) fn namespace_with_id(&self, id: &str) -> Option<&Namespace> {
         self.namespace_ids.get(id).map(|system| &system.namespace)
+    }
+
+    /// The `sys/` mount of a namespace other than the root, if that is still there.
+    pub(crate) fn system_of(&self, namespace: &Namespace) -> Option<&Arc<Mount>> {
+        let found = self.namespaces.get(namespace.path());
+        found.filter(|system| system.namespace == *namespace)
     }
 
     /// A table of `mounts`, which have different UUIDs, that is not read from storage.
@@ -238,7 +247,17 @@ impl MountTable {
         batch.deletes(removed.iter().map(|mount| mount.stored_path()));
         let all = written.iter().chain(removed);
         self.stays(batch);
-        changes::note(self, all.map(|mount| mount.uuid.clone()).collect(), batch)
+        self.note_change(all.map(|mount| mount.uuid.clone()).collect(), batch)
+    }
+
+    /// Adds to `batch` that it is the next change of this table, and is about these mounts.
+    fn note_change(&self, uuids: Vec<String>, batch: &mut Batch) -> Result<(), StorageError> {
+        let change = LastChange {
+            after: self.version,
+            uuids,
+            number: self.next_number,
+        };
+        changes::note(&change, batch)
     }
 
     /// Whether another mount has the accessor of `new`. Accessors are short, and quotas and engines' connections go by them.
@@ -450,11 +469,15 @@ impl Mounts {
                 Some((mount, Change::Write)) => put(&mut batch, mount),
                 Some((mount, Change::Upgrade { now_ms })) => {
                     put(&mut batch, mount);
-                    let rows = MountRows::new(storage, mount);
                     let mut write = catalog().kv_upgrade(*now_ms);
                     if let Some(value) = &mut write.value {
-                        let layer = rows.layer(write.wrapped);
-                        batch.put(rows.at(&write.path), std::mem::take(&mut **value), layer);
+                        let layer = if write.wrapped {
+                            mount.data_layer()
+                        } else {
+                            Layer::Barrier
+                        };
+                        let path = format!("{}/{}", mount.folder(), write.path);
+                        batch.put(path, std::mem::take(&mut **value), layer);
                     }
                 }
                 Some((mount, Change::Remove)) => {
@@ -464,7 +487,7 @@ impl Mounts {
                 None => {}
             }
             if let Some((mount, _)) = &decided {
-                changes::note(&table, vec![mount.uuid.clone()], &mut batch)?;
+                table.note_change(vec![mount.uuid.clone()], &mut batch)?;
             }
             match storage.commit(batch, &request_id, deadline).await {
                 Ok(_) => return Ok(()),

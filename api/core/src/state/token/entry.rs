@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::ROOT_POLICY;
-use crate::state::namespaces::Namespace;
+use crate::state::{import_state::Import, namespaces::Namespace};
 
 /// What is stored of a token. The token itself is not.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,6 +92,12 @@ impl TokenEntry {
     #[must_use]
     pub fn is_expired(&self, now_ms: u64) -> bool {
         self.expires_ms != 0 && self.expires_ms <= now_ms
+    }
+
+    /// Whether it is a batch token from before `import`, such as from a rehearsal. No discard can delete one, and its policy names must
+    /// not select the imported policies.
+    pub(crate) fn is_invalidated_by(&self, import: &Import) -> bool {
+        self.is_batch && self.issued_ms < import.began_ms
     }
 
     /// Whether it may be used from `address`.

@@ -10,6 +10,7 @@
 //! - A token is dead on every node from the moment at which its entry, or that of one it descends from, is gone or out of time. What it
 //!   leaves behind is cleared away by the leader (`jobs/token_cleanup.rs`).
 
+mod caller;
 mod entry;
 pub(crate) mod issue;
 mod known;
@@ -23,11 +24,12 @@ use zeroize::Zeroizing;
 
 pub use self::entry::TokenEntry;
 pub(crate) use self::{
+    caller::Caller,
     entry::time,
     issue::{Issued, Login, auth, log_in, wrapping},
     known::{Remembered, Tokens},
 };
-use super::{core::Core, namespaces::Namespace, rights};
+use super::{namespaces::Namespace, rights};
 use crate::{
     message::error::ApiError,
     ports::{Barrier, BarrierError, Expect, RequestId, StoreError},
@@ -66,6 +68,8 @@ pub(crate) const LEASES: &str = "sys/lease";
 pub(crate) const ENDED: &str = "sys/token/ended";
 /// `<bucket>/h<id>`: what ends in that bucket of time.
 pub(crate) const EXPIRY: &str = "sys/expiry";
+/// Most tokens above one another.
+pub(super) const DEEPEST: usize = 256;
 /// What one command ends.
 const TOGETHER: usize = 100;
 /// Seconds of a bucket.
@@ -237,11 +241,11 @@ pub(crate) async fn end(
 
 /// Ends every root token but that with the id `keep`, and what is below them. Returns how many there were.
 pub(crate) async fn end_other_roots(
-    core: &Core,
+    storage: &Storage,
     keep: &str,
     deadline: Instant,
 ) -> Result<usize, ApiError> {
-    let (storage, mut ended, mut cursor) = (core.storage(), 0, Cursor::default());
+    let (mut ended, mut cursor) = (0, Cursor::default());
     loop {
         let is_from_start = cursor.is_at_start();
         let mut others = cursor.names(storage, ROOT, TOGETHER).await?;
@@ -254,7 +258,6 @@ pub(crate) async fn end_other_roots(
             if !is_from_start {
                 continue;
             }
-            core.sweep_soon();
             return Ok(ended);
         }
         let mut batch = Batch::default();
@@ -325,7 +328,7 @@ pub(crate) async fn is_live(
     now_ms: u64,
 ) -> Result<bool, StorageError> {
     let (mut is_expired, mut parent) = (entry.is_expired(now_ms), entry.parent.clone());
-    for _ in 0..=rights::DEEPEST {
+    for _ in 0..=DEEPEST {
         if is_expired || parent.is_empty() {
             return Ok(!is_expired);
         }

@@ -10,7 +10,7 @@ use strongroom_kit::{AtTop, Cx, Endpoint, Failure, delete, made, read, write};
 
 use crate::{
     audit::{Device, Header, MAX_HEADERS, Table},
-    state::import::Import,
+    state::import_state::Import,
 };
 
 /// Rows of the table of `sys/`.

@@ -13,7 +13,7 @@ use strongroom_kit::{
 use crate::{
     state::{
         core::Core,
-        import::Phase,
+        import_state::Phase,
         mounts::MountTable,
         policy::{Acl, Explanation, Policy, RequestPath, Subject},
         rights::Standing,

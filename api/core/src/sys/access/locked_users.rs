@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Data, Endpoint, Failure, Transaction, lockout, read, write};
 
 use crate::{
-    state::mounts::{MountRows, gather},
+    state::mount_rows::{MountRows, gather},
     sys::{At, Sys},
 };
 

@@ -9,7 +9,8 @@ use strongroom_kit::{Answer, Endpoint, Failure, Secret, Text, Transaction, answe
 
 use crate::{
     state::{
-        mounts::{Mount, MountRows, MountTable, gather},
+        mount_rows::{MountRows, gather},
+        mounts::{Mount, MountTable},
         token::{self, Login},
     },
     storage::{Batch, Storage},

@@ -14,8 +14,7 @@ use zeroize::Zeroizing;
 use crate::{
     ports::Expect,
     state::{
-        rights::Caller,
-        token,
+        token::{self, Caller},
         wrapped::{self, Origin},
     },
     storage::Batch,

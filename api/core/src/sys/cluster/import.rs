@@ -13,7 +13,8 @@ use super::nodes::read_on;
 use crate::{
     message::VERSION,
     state::{
-        import::{self, Import, Phase, finish::MemberTests, item::Item, progress::Progress},
+        import::{self, finish::MemberTests, item::Item, progress::Progress},
+        import_state::{Import, Phase},
         mounts::MountTable,
         token,
     },

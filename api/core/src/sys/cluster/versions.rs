@@ -11,7 +11,7 @@ use crate::{
     ports::RequestId,
     state::{
         core::Core,
-        mounts::{MountRows, gather},
+        mount_rows::{MountRows, gather},
         token::time,
     },
     sys::{At, Sys},

@@ -17,9 +17,11 @@ use crate::{
     ports::Expect,
     state::{
         core::Core,
-        leases::{self, Clock, Debt, Errand, Found, Pending},
+        errand::{self, Errand},
+        leases::{self, Clock, Debt, Found, Pending},
         mounts::Mount,
         namespaces::Namespace,
+        revocation,
         token::{self, LEASES, Read},
     },
     storage::{Batch, MAX_LISTED},
@@ -254,7 +256,7 @@ async fn renew_engines(
     };
     let internal = entry.internal.clone().into();
     let errand = Errand::Renew(&internal, renewal);
-    let done = leases::run(
+    let done = errand::run(
         core,
         (&*mounts, &**mount),
         errand,
@@ -314,7 +316,7 @@ async fn revoke(cx: At<'_>, asked: OfLease) -> Result<Answer, Failure> {
     }
     if let Some(debt) = debt {
         let clock = Clock::new(cx.request.now_ms, Some(cx.engine.deadline));
-        leases::settle_one(core, &debt, clock).await?;
+        revocation::settle_one(core, &debt, clock).await?;
     }
     Ok(done(asked.sync))
 }
@@ -375,7 +377,7 @@ async fn end_under(cx: At<'_>, asked: Prefix, by_force: bool) -> Result<Answer, 
             return Ok(());
         }
         let pending = pending_in(&core, &namespace).await?;
-        leases::settle_now(&core, pending, is_covered, by_force, clock).await
+        revocation::settle_now(&core, pending, is_covered, by_force, clock).await
     };
     bulk::complete(sys.core()?, target, work).await?;
     Ok(done(asked.sync))
@@ -393,7 +395,7 @@ pub(super) async fn end_all(sys: &Sys, prefix: &str) -> Result<(), Failure> {
 /// Revokes all that `mount` has given out: it is about to be removed.
 pub(super) async fn settle_mount(core: &Core, mount: &Mount, clock: Clock) -> Result<(), Failure> {
     let pending = Pending::of(core.storage(), |uuid| uuid == mount.uuid).await?;
-    let settled = leases::settle_now(core, pending, |_| true, false, clock).await;
+    let settled = revocation::settle_now(core, pending, |_| true, false, clock).await;
     settled.map_err(|error| {
         // No reason to discard a lease.
         if matches!(

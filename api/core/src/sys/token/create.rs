@@ -22,10 +22,9 @@ use super::{
 };
 use crate::{
     state::{
-        mounts::MountRows,
-        rights::Caller,
+        mount_rows::MountRows,
         token::{
-            DEFAULT_POLICY, ROOT_POLICY, TokenEntry, auth, found_family, id, is_free,
+            Caller, DEFAULT_POLICY, ROOT_POLICY, TokenEntry, auth, found_family, id, is_free,
             issue::{allowed_form, issue, networks, normalized, policies},
         },
     },

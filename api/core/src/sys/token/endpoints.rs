@@ -20,10 +20,9 @@ use crate::{
     ports::Expect,
     state::{
         leases::Clock,
-        rights::Caller,
         token::{
-            Read, Remembered, TokenEntry, accessors, auth, end, has_family, id_behind, is_live,
-            read as read_entry, replace, time,
+            Caller, Read, Remembered, TokenEntry, accessors, auth, end, has_family, id_behind,
+            is_live, read as read_entry, replace, time,
         },
     },
     storage::Batch,

@@ -10,7 +10,8 @@ use crate::{
     ports::RequestId,
     state::{
         core::Core,
-        mounts::{Mount, MountRows, MountTable, gather},
+        mount_rows::{MountRows, gather},
+        mounts::{Mount, MountTable},
         namespaces::Namespace,
         rights,
         token::TokenEntry,

@@ -337,7 +337,8 @@ async fn make_token(
     tracing::info!("generated a root token from recovery shares");
     if wanted.revoke_others {
         let own = token::id(storage.barrier(), &token);
-        let ended = token::end_other_roots(core, &own, sys.deadline).await?;
+        let ended = token::end_other_roots(storage, &own, sys.deadline).await?;
+        core.sweep_soon();
         tracing::info!("root token generation revoked {ended} other root tokens");
     }
     Ok(Some(hidden))

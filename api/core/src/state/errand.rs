@@ -6,16 +6,14 @@ use strongroom_kit::{
     Cx, Failure, Fields, Lease, Operation, Renewal, Request, Rights, Transaction, elsewhere,
 };
 
-use super::Early;
-use crate::{
-    message::hsm_outage,
-    state::{
-        core::Core,
-        managed_keys::OfMount,
-        mounts::{Mount, MountRows, MountTable, NoMounts, gather},
-    },
-    storage::Batch,
+use super::{
+    core::Core,
+    leases::Early,
+    managed_keys::OfMount,
+    mount_rows::{MountRows, NoMounts, gather},
+    mounts::{Mount, MountTable},
 };
+use crate::{message::hsm_outage, storage::Batch};
 
 /// See the module's description.
 #[derive(Clone, Copy)]

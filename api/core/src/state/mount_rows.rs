@@ -13,11 +13,10 @@ use strongroom_kit::{
     store::{Parse, Parsed},
 };
 
-use super::Mount;
+use super::{leases::Early, mounts::Mount, password_policy::password_policy};
 use crate::{
     message::error::ApiError,
     ports::{BarrierError, Expect},
-    state::{leases::Early, password_policy::password_policy},
     storage::{Batch, Entry, KnownKeys, Layer, Storage, StorageError},
 };
 

@@ -4,42 +4,36 @@
 //! - A debt stays until its engine says that nothing is left, or an operator that it does not matter.
 //! - What cannot be revoked holds up no other revocation: it is tried again by itself, each time later.
 
-use std::{
-    pin::pin,
-    time::{Duration, Instant},
-};
+use std::{pin::pin, time::Instant};
 
 use futures_util::{StreamExt as _, stream};
 use metrics::{counter, describe_counter};
 use strongroom_kit::Failure;
 
 use super::{
-    AGAIN, DEBTS, DUE, Debt, Errand, Pending, UNREADABLE_RETRY_MS, errand, json, name,
-    pending::{STEP, read},
+    core::Core,
+    errand::{self, Errand},
+    leases::{
+        AGAIN, Clock, DEBTS, DUE, Debt, Pending, UNREADABLE_RETRY_MS, json, name,
+        pending::{STEP, read},
+    },
+    token::{self, EXPIRY},
 };
 use crate::{
     message::error::ApiError,
     ports::{Expect, RequestId, Timer},
-    state::{
-        core::Core,
-        token::{self, EXPIRY},
-    },
     storage::{Batch, Cursor, Layer, Storage, StorageError},
 };
 
 /// Debts of one mount that are settled at a time.
-pub(super) const TOGETHER: usize = 8;
+const TOGETHER: usize = 8;
 /// Times that a settlement is decided anew because something of the mount has changed.
 const ATTEMPTS: usize = 8;
 /// Seconds until the second attempt; then twice as many each time, up to [`LONGEST`].
 const FIRST: u64 = 10;
 const LONGEST: u64 = 600;
-/// For one debt: longer than its engine may take, and the commit.
-const PART: Duration = Duration::from_secs(45);
 /// Longest error text that is kept, characters.
 const MAX_ERROR: usize = 240;
-/// A debt that has waited so long is shown as irrevocable, though no attempt has failed yet.
-const PATIENCE_MS: u64 = 60_000;
 const ERRORS: &str = "vault.expire.lease_expiration.error";
 
 static REVOKE: Timer = Timer::new(
@@ -56,47 +50,6 @@ pub(crate) enum Settled {
     Refused(Failure),
     /// It answers nobody.
     Away(Failure),
-}
-
-/// What time it is, for work that takes longer than a request.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
-    began_ms: u64,
-    began: Instant,
-    /// Until when the whole may take; `None`: each part has its own time.
-    until: Option<Instant>,
-}
-
-impl Clock {
-    /// It is `now_ms` now.
-    pub(crate) fn new(now_ms: u64, until: Option<Instant>) -> Self {
-        Self {
-            began_ms: now_ms,
-            began: Instant::now(),
-            until,
-        }
-    }
-
-    pub(crate) fn now_ms(&self) -> u64 {
-        let passed = self.began.elapsed().as_millis();
-        self.began_ms + u64::try_from(passed).unwrap_or_default()
-    }
-
-    /// For one part.
-    pub(crate) fn deadline(&self) -> Instant {
-        self.until.unwrap_or_else(|| Instant::now() + PART)
-    }
-}
-
-impl Debt {
-    /// Whether operators are to be told of it.
-    pub(crate) fn is_irrevocable(&self, now_ms: u64) -> bool {
-        self.attempts > 0 || self.since_ms + PATIENCE_MS < now_ms
-    }
-
-    pub(super) fn place(&self) -> String {
-        format!("{}/{}/{}", self.mount, self.system, name(&self.id))
-    }
 }
 
 /// Tries to settle the debt at this place, and writes down how that went.

@@ -1,0 +1,101 @@
+//! The state of an import from Vault or OpenBao, and what the cluster may do in each phase.
+//!
+//! Invariants
+//! - [`Import`] is stored with the mount table, so every request sees the phase as of the same moment as the mounts.
+//! - [`Phase::Active`] is final.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Failure, Kept, Secret};
+
+/// How far an import is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Phase {
+    #[default]
+    None,
+    /// The data is incomplete, and nothing is served.
+    Loading,
+    /// The data is being removed, and nothing is served.
+    Discarding,
+    /// A rehearsal: it serves, changes no other system and rotates no key.
+    Loaded,
+    Active,
+}
+
+/// The cluster's import. Without one, nothing is stored.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Import {
+    pub(crate) phase: Phase,
+    pub(crate) id: String,
+    /// The source's product and version, and the SHA-256 of its snapshot.
+    pub(crate) product: String,
+    pub(crate) product_version: String,
+    pub(crate) sha256: String,
+    /// Milliseconds since the Unix epoch; 0: not yet.
+    pub(crate) began_ms: u64,
+    pub(crate) loaded_ms: u64,
+    pub(crate) activated_ms: u64,
+    /// Set by `finish`; until then they are in the progress record.
+    pub(crate) batches: u64,
+    pub(crate) items: u64,
+    pub(crate) warnings: Vec<String>,
+    /// IDs of the tokens that a discard keeps.
+    pub(crate) root_tokens: BTreeSet<String>,
+    /// The salts of the audit devices that the import has enabled, by path.
+    pub(crate) enabled_devices: BTreeMap<String, Secret>,
+    /// The salts of those that it could not enable, for the next device with that path.
+    pub(crate) unused_salts: BTreeMap<String, Secret>,
+    /// The audited headers that it has added.
+    pub(crate) added_headers: BTreeSet<String>,
+}
+
+impl Kept for Import {
+    const FOLDER: &str = "import";
+}
+
+impl Import {
+    /// Whether the data is incomplete, so that no client and no background job may use it.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        matches!(self.phase, Phase::Loading | Phase::Discarding)
+    }
+
+    /// Whether other systems must be left alone: the source may still be in charge of them.
+    pub(crate) fn is_paused(&self) -> bool {
+        !matches!(self.phase, Phase::None | Phase::Active)
+    }
+
+    /// Fails while the data [is incomplete](Import::is_incomplete).
+    pub(crate) fn require_complete(&self) -> Result<(), Failure> {
+        if !self.is_incomplete() {
+            return Ok(());
+        }
+        Err(Failure::Unavailable(
+            "an import is in progress or was interrupted: until it is finished or discarded, the cluster serves only root tokens, and only \
+             on its operator endpoints; see `strongroom operator import -status`"
+                .to_owned(),
+        ))
+    }
+
+    /// Fails while the cluster [is paused](Import::is_paused). Not with a 503: a retry would not help.
+    pub(crate) fn require_unpaused(&self) -> Result<(), Failure> {
+        if !self.is_paused() {
+            return Ok(());
+        }
+        Err(Failure::bad(
+            "the import is not activated, so credentials are not created, renewed or revoked, and nothing is rotated; run \
+             `strongroom operator import -activate` after stopping the source",
+        ))
+    }
+
+    /// Fails after activation.
+    pub(crate) fn require_open(&self) -> Result<(), Failure> {
+        if self.phase == Phase::Active {
+            return Err(Failure::bad(
+                "an import was activated on this cluster, which permanently disables importing and discarding",
+            ));
+        }
+        Ok(())
+    }
+}

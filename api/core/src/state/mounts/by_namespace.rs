@@ -1,0 +1,159 @@
+//! The mount table by namespace: which namespaces there are, and which mounts each has.
+
+use std::{iter, sync::Arc};
+
+use super::{Mount, MountTable};
+use crate::state::namespaces::{Namespace, ROOT};
+
+/// Mounts in a top-level namespace and below it. Each namespace has four built in, so this bounds their number too.
+const MAX_MOUNTS: usize = 4096;
+
+impl MountTable {
+    /// The `sys/` mounts of the namespaces that a full path lies in, the outermost first; the root is not among them.
+    fn around<'t>(&'t self, path: &str) -> impl Iterator<Item = &'t Arc<Mount>> {
+        let folders = path.match_indices('/');
+        folders.map_while(move |(at, _)| self.namespaces.get(path.get(..=at)?))
+    }
+
+    /// The namespace that a full path lies in.
+    pub(crate) fn namespace_of(&self, path: &str) -> &Namespace {
+        let innermost = self.around(path).last();
+        innermost.map_or(&ROOT, |system| &system.namespace)
+    }
+
+    /// The identity stores of the namespaces above `namespace`, the nearest first.
+    pub(crate) fn identity_stores_above(&self, namespace: &Namespace) -> Vec<&Arc<Mount>> {
+        if namespace.is_root() {
+            return Vec::new();
+        }
+        let above = self
+            .around(namespace.path())
+            .map(|system| &system.namespace);
+        let above = [&ROOT]
+            .into_iter()
+            .chain(above)
+            .filter(|it| *it != namespace);
+        let mut stores: Vec<_> = above
+            .filter_map(|it| self.of(it).get("identity/"))
+            .collect();
+        stores.reverse();
+        stores
+    }
+
+    /// Whether it is there, and is not being deleted.
+    pub(crate) fn is_alive(&self, namespace: &Namespace) -> bool {
+        namespace.is_root()
+            || self
+                .system_of(namespace)
+                .is_some_and(|system| !system.state.tainted)
+    }
+
+    /// Whether it is locked, or one above it is.
+    pub(crate) fn is_locked(&self, namespace: &Namespace) -> bool {
+        self.around(namespace.path())
+            .any(|system| system.state.lock.is_some())
+    }
+
+    /// The `sys/` mounts of the namespaces directly below `parent`.
+    pub(crate) fn children<'t>(
+        &'t self,
+        parent: &'t Namespace,
+    ) -> impl Iterator<Item = &'t Arc<Mount>> {
+        let first_from = move |start: String| {
+            let (path, system) = self.namespaces.range(start..).next()?;
+            path.starts_with(parent.path()).then_some(system)
+        };
+        // `0` follows `/`, so this skips a child's descendants.
+        let next = move |child: &&'t Arc<Mount>| {
+            first_from([child.namespace.path().trim_end_matches('/'), "0"].concat())
+        };
+        iter::successors(first_from([parent.path(), "\0"].concat()), next)
+    }
+
+    /// Whether `more` mounts can be made in or below `namespace`.
+    ///
+    /// # Errors
+    /// A sentence for the client.
+    pub(crate) fn check_room(&self, namespace: &Namespace, more: usize) -> Result<(), String> {
+        let Some(tenant) = namespace.tenant() else {
+            return Ok(());
+        };
+        if self.count_under(tenant) + more > MAX_MOUNTS {
+            return Err(format!(
+                "{tenant}/ can hold at most {MAX_MOUNTS} mounts, and each namespace counts as four"
+            ));
+        }
+        Ok(())
+    }
+
+    /// The part of the table that belongs to one namespace.
+    pub(crate) fn of<'t>(&'t self, namespace: &'t Namespace) -> OwnMounts<'t> {
+        OwnMounts {
+            table: self,
+            namespace,
+        }
+    }
+}
+
+/// The mounts of one namespace, without those of the namespaces below it.
+#[derive(Clone, Copy)]
+pub(crate) struct OwnMounts<'t> {
+    table: &'t MountTable,
+    namespace: &'t Namespace,
+}
+
+impl<'t> OwnMounts<'t> {
+    /// The one at a local path, which ends with a slash.
+    pub(crate) fn get(self, local: &str) -> Option<&'t Arc<Mount>> {
+        let found = self.table.mounts.get(&self.namespace.full(local));
+        found.filter(|mount| mount.namespace == *self.namespace)
+    }
+
+    /// In the order of their paths.
+    pub(crate) fn all(self) -> impl Iterator<Item = &'t Arc<Mount>> {
+        self.table.own(self.namespace)
+    }
+
+    /// The one with this UUID, also while it is being removed.
+    pub(crate) fn with_uuid(self, uuid: &str) -> Option<&'t Arc<Mount>> {
+        let found = self.table.with_uuid(uuid);
+        found.filter(|mount| mount.namespace == *self.namespace)
+    }
+
+    /// The namespace's mount with this accessor.
+    pub(crate) fn with_accessor(self, accessor: &str) -> Option<&'t Arc<Mount>> {
+        let found = self.table.with_accessor(accessor);
+        found.filter(|mount| mount.namespace == *self.namespace)
+    }
+
+    /// The full path of a local one.
+    ///
+    /// # Errors
+    /// A sentence for the client, if it leads into another namespace.
+    pub(crate) fn claim(self, local: &str) -> Result<String, String> {
+        let full = self.namespace.full(local);
+        let found = self.table.namespace_of(&[&full, "/"].concat());
+        if found == self.namespace {
+            return Ok(full);
+        }
+        let first = local.split('/').next().unwrap_or_default();
+        Err(format!(
+            "\"{first}/\" is a namespace: send the request to that namespace"
+        ))
+    }
+}
+
+impl strongroom_kit::Mounts for OwnMounts<'_> {
+    fn by_accessor(&self, accessor: &str) -> Option<(String, String)> {
+        let found = self.with_accessor(accessor).filter(|it| !it.tainted)?;
+        Some((found.local_path().to_owned(), found.kind.clone()))
+    }
+
+    fn namespace_id(&self) -> &str {
+        self.namespace.id()
+    }
+
+    fn namespace_path(&self) -> &str {
+        self.namespace.path()
+    }
+}
