@@ -13,16 +13,12 @@ use strongroom_kit::Who;
 
 use super::{
     Mode,
-    audit::Audited,
     route::{Routed, Target},
 };
 use crate::{
     message::error::{ApiError, invalid_token},
     ports::{Remembered, RequestId, StoreError},
-    state::{
-        rights::Caller,
-        token::{self, TokenEntry},
-    },
+    state::token::{self, Caller, TokenEntry},
     storage::{Batch, Layer, Storage, StorageError},
 };
 
@@ -60,10 +56,13 @@ impl<'a> TokenUse<'a> {
         counted.map_or(Self::Free, Self::Pending)
     }
 
-    /// Commits the use now if the handler has effects outside its transaction.
-    pub(super) async fn begin(audited: &Audited<'a>, target: Target<'_>) -> Result<Self, ApiError> {
-        let routed = audited.authorized.routed;
-        match Self::in_command(routed, audited.authorized.caller) {
+    /// Commits the use now if the handler has effects outside its transaction. Only after the request is audited.
+    pub(super) async fn begin(
+        routed: &Routed<'_>,
+        caller: Option<&'a Caller>,
+        target: Target<'_>,
+    ) -> Result<Self, ApiError> {
+        match Self::in_command(routed, caller) {
             Self::Pending(caller) if target.row.is_some_and(|row| row.has_effects) => {
                 let known = Box::pin(take(routed)).await?;
                 let standing = Arc::clone(&caller.standing);
