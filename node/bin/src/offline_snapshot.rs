@@ -14,8 +14,8 @@ use strongroom_base::{VERSION, clock, errors::chain};
 use strongroom_cli::{Context, Failure, options::Run, snapshot::Target};
 use strongroom_raft::{Identity, OfflineState};
 use strongroom_server::{
+    backup::save::{Source, describe},
     process::options::cluster_uuid,
-    unsealed::save::{Source, describe},
 };
 
 /// `operator storage snapshot`.

@@ -13,17 +13,21 @@
     )
 )]
 
+pub mod backup;
 pub mod cluster;
 pub mod keys;
 pub mod lifecycle;
+mod log_hold;
 pub(crate) mod net;
 pub(crate) mod port;
 pub mod process;
 mod reload;
 pub(crate) mod replication;
+mod restore;
 pub(crate) mod rotation;
 pub(crate) mod shared;
-pub mod unsealed;
+mod stop;
+mod tasks;
 
 use std::{
     panic::AssertUnwindSafe,
@@ -64,7 +68,6 @@ use self::{
         scheduling, systemd,
     },
     shared::{Phase, Shared},
-    unsealed::stop,
 };
 
 /// Threads for requests and Raft, however few cores there are: at least two, since one may block on the disk while the other

@@ -31,15 +31,14 @@ use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
 use crate::{
+    backup::{continuous::Flush, retained::Retained},
     cluster::{candidate::Candidate, gate::JoinGate, staging::Restorer},
     keys::{Keys, attempt::Unsealing, bundle::SealBundle},
+    log_hold::LogHold,
     net::{cluster_tls::NodeIdentity, forward::SharedForwarder},
     replication::links::Links,
     rotation::key_report::BriefSurveys,
-    unsealed::{
-        backup::Flush, log_hold::LogHold, readiness::Readiness, retained::Retained,
-        seal_failover::Failover,
-    },
+    tasks::{readiness::Readiness, seal_failover::Failover},
 };
 
 /// A core, the keys that it works by, and the data it belongs to.

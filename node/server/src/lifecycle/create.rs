@@ -23,8 +23,8 @@ use crate::{
         join::{self, Other},
     },
     keys::bundle::SealBundle,
+    restore::checks,
     shared::{Phase, SNAPSHOT_WAITS, Shared},
-    unsealed::restore_checks,
 };
 
 /// How long the answer to an init waits for the node to serve; the keys exist by then, so it is given in any case.
@@ -85,7 +85,7 @@ pub(crate) async fn check_snapshot(
     if has_waited && options.verify_only {
         shared.set_phase(Phase::Uninitialized { why: None });
     }
-    restore_checks::on_empty_node(shared, candidate, options).await
+    checks::on_empty_node(shared, candidate, options).await
 }
 
 /// Makes a new cluster of a snapshot, as an init makes one of nothing: cut off at any point, it can be done again.

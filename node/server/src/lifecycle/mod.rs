@@ -8,7 +8,7 @@
 //!
 //! Invariants
 //! - Only this task changes the phase, starts or stops Raft, or writes the identity; and the bundle too, but for new keys
-//!   that a restore brings ([`serving`](crate::unsealed::serving)).
+//!   that a restore brings ([`serving`](crate::tasks::serving)).
 //! - Every failure but a broken data directory or a fatal storage error is waited out with back-off: the listener stays
 //!   up, `seal-status` says why, nothing needs a person when the cause goes away.
 //! - Before unseal no connection to a peer is made or accepted.
@@ -47,10 +47,8 @@ use crate::{
     keys::bundle::SealBundle,
     process::jittered,
     shared::{HAS_CLUSTER, Order, Phase, Shared},
-    unsealed::{
-        feature_level,
-        stop::{SEALED, shut_down},
-    },
+    stop::{SEALED, shut_down},
+    tasks::feature_level,
 };
 
 /// First and longest pause between attempts to unseal or to join.

@@ -26,8 +26,10 @@ use super::{
     stage::FatalError,
 };
 use crate::{
+    backup::{continuous, retained::Retained, save, scheduled},
     cluster::{gate::JoinGate, open_stores},
     keys::bundle::SealBundle,
+    log_hold::LogHold,
     net::{
         cluster_tls::{self, ClusterTls},
         forward::{self, Forwarder},
@@ -38,16 +40,13 @@ use crate::{
         options::{cluster_identity, forwarded_settings, peer_info, raft_options},
     },
     replication::{self, links::Links},
+    restore,
     rotation::{self, cluster_ca, key_report::BriefSurveys, seal_key},
     shared::{Running, Shared},
-    unsealed::{
-        audit_failover, auto, autopilot, backup, feature_level,
-        log_hold::LogHold,
-        measure,
+    tasks::{
+        audit_failover, autopilot, feature_level, measure,
         readiness::{self, Readiness},
-        restore,
-        retained::Retained,
-        save, seal_failover, serving, sweep, unseal_trial,
+        seal_failover, serving, sweep, unseal_trial,
     },
 };
 
@@ -143,7 +142,7 @@ pub(crate) async fn start(
         seal_key_trouble: ArcSwapOption::empty(),
         key_surveys: BriefSurveys::default(),
         retained: Retained::default(),
-        backup_flush: backup::Flush::default(),
+        backup_flush: continuous::Flush::default(),
         backup_health: ArcSwapOption::empty(),
         log_hold: LogHold::default(),
         links: Links::default(),
@@ -172,9 +171,9 @@ pub(crate) async fn start(
     let tidy = restore::tidy(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("restore cleanup", stop, tidy);
     running.spawn_critical("expiration sweep", stop, sweep::sweep(Arc::clone(&running)));
-    let snapshots = auto::run(Arc::clone(shared), Arc::clone(&running));
+    let snapshots = scheduled::run(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("scheduled snapshots", stop, snapshots);
-    let backups = backup::run(Arc::clone(shared), Arc::clone(&running));
+    let backups = continuous::run(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("continuous backup", stop, backups);
     let replicate = replication::run(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("DR replication", stop, replicate);

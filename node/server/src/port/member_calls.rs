@@ -7,9 +7,9 @@ use futures_util::FutureExt as _;
 use crate::{
     net::member_call::{self, CallError, Handler},
     replication::{status, takeover},
+    restore::key_proof,
     rotation::{discard, key_report},
     shared::Shared,
-    unsealed::key_proof,
 };
 
 /// The handler for the cluster port.

@@ -42,14 +42,17 @@ use tracing::Level;
 use zeroize::Zeroizing;
 
 use crate::{
+    backup::save::Snapshot,
     cluster::join,
     keys::rows::Rows,
     process::{BUILD_DATE, hostname, options::cluster_uuid},
+    restore,
     rotation::{
         self, cluster_ca, feature_level, inventory, key_agreement, key_status, recovery, seal_key,
     },
     shared::{self, Order, Phase, REMOVED, Running, Shared},
-    unsealed::{autopilot, restore, save::Snapshot, stop, unseal_trial},
+    stop,
+    tasks::{autopilot, unseal_trial},
 };
 
 /// [`Node`] on the shared state.
@@ -258,7 +261,7 @@ impl Node for NodePort {
 
     fn schedule_timeline(&self) -> Option<String> {
         let running = self.0.running()?;
-        Some(crate::unsealed::auto::timeline(&running))
+        Some(crate::backup::scheduled::timeline(&running))
     }
 
     fn strict_policies(&self) -> Option<bool> {

@@ -23,6 +23,7 @@ use super::{
     wire::{BATCH_BYTES, Copied, Point, Row},
 };
 use crate::{
+    backup::continuous,
     cluster::staging::{Turn, one_step},
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT},
@@ -31,7 +32,6 @@ use crate::{
     },
     rotation::{self, WrappedBy},
     shared::{Running, Served, Shared},
-    unsealed::backup,
 };
 
 /// Local values that describe the replaced data.
@@ -153,7 +153,7 @@ impl<'c> FullCopy<'c> {
     pub(super) async fn commit(self, copied: Copied) -> Result<(), String> {
         let at = copied.at.filter(|_| copied.rows == self.sum.rows);
         let at = at.ok_or("the full copy is incomplete")?;
-        Box::pin(backup::flush(self.running)).await;
+        Box::pin(continuous::flush(self.running)).await;
         for _ in 0..COMMIT_ATTEMPTS {
             let step = RestoreStep::Commit {
                 id: self.turn.id,

@@ -43,8 +43,8 @@ use tokio::{sync::mpsc, task::JoinSet};
 
 use crate::{
     keys::replication::{ReplicationState, Upstream},
+    log_hold::Consumer,
     shared::{Running, Shared},
-    unsealed::log_hold::Consumer,
 };
 
 const POLL: Duration = Duration::from_millis(250);

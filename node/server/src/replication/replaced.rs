@@ -11,10 +11,10 @@ use strongroom_core::snapshot_auto::Schedule;
 
 use super::{credentials::fingerprint, position::Position};
 use crate::{
+    backup::{retained::REPLACED, scheduled},
     keys::{replication::Upstream, rows::failed},
     process::files,
     shared::{Running, Shared},
-    unsealed::{auto, retained::REPLACED},
 };
 
 /// The file beside the folder [`REPLACED`] with the name of the data that was saved last.
@@ -52,7 +52,7 @@ pub(super) async fn save(shared: &Shared, running: &Running, name: &str) -> Resu
             .mode(0o700)
             .create(&dir)
             .map_err(failed)?;
-        let file = Box::pin(auto::save_once(shared, running, &schedule)).await;
+        let file = Box::pin(scheduled::save_once(shared, running, &schedule)).await;
         let file = file.map_err(|error| format!("{}: {}", dir.display(), chain(&error)))?;
         files::write_atomically(&shared.config.storage.path, LAST_SAVED, name.as_bytes())
             .map_err(failed)?;

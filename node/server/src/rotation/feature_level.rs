@@ -1,6 +1,6 @@
 //! Raises the cluster's feature level, on an operator's request.
 //!
-//! The level is a field of the seal configuration; each node [follows](crate::unsealed::feature_level) it from there.
+//! The level is a field of the seal configuration; each node [follows](crate::tasks::feature_level) it from there.
 //!
 //! Invariants
 //! - It rises only if every member, learners included, has just reported that it supports the new level.

@@ -20,10 +20,11 @@ use strongroom_seal::{
 use tokio::sync::Mutex;
 
 use crate::{
+    backup::retained::RetainedSnapshot,
     keys::{bundle::SealBundle, rows::failed},
     net::member_call::{self, CallError},
     shared::{Running, Shared},
-    unsealed::{retained::RetainedSnapshot, unseal_trial},
+    tasks::unseal_trial,
 };
 
 /// The name of the call between members.

@@ -6,6 +6,13 @@
 //! - A failed snapshot is retried sooner than the schedule says. If only its retention failed, only that is retried.
 //! - Each attempt is a task of its own. They take turns only while they hold a checkpoint.
 
+pub(super) mod bucket;
+mod files;
+pub(super) mod folder;
+mod history;
+mod job;
+pub(super) mod retention;
+
 use std::{
     collections::HashMap,
     io,
@@ -23,11 +30,10 @@ use tokio::{
     task::{AbortHandle, JoinSet},
 };
 
-use super::{
-    auto_files::ContentCache,
-    auto_folder, auto_history,
-    auto_job::{Job, Work},
-    auto_retention::unused_name,
+use self::{
+    files::ContentCache,
+    job::{Job, Work},
+    retention::unused_name,
 };
 use crate::shared::{Running, Shared};
 
@@ -124,7 +130,7 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
 /// Changes with every restore and quorum recovery.
 pub(crate) fn timeline(running: &Running) -> String {
     let state = running.raft.state();
-    auto_history::timeline(&running.cluster_id, state.restores(), state.recoveries())
+    history::timeline(&running.cluster_id, state.restores(), state.recoveries())
 }
 
 /// The schedules if this node leads, and the number of those that cannot be read.
@@ -149,7 +155,7 @@ fn due(
         return Some(Work::Snapshot);
     }
     let has_paused = since_last_job.is_none_or(|elapsed| elapsed >= outcome.retry_delay());
-    let may_retry = has_paused && auto_history::is_current(outcome, timeline);
+    let may_retry = has_paused && history::is_current(outcome, timeline);
     (outcome.has_only_retention_failed() && may_retry).then_some(Work::Retention)
 }
 
@@ -162,7 +168,7 @@ pub(crate) async fn save_once(
     let dir = std::path::Path::new(&schedule.path_prefix);
     let is_used = |name: &str| dir.join(name).exists();
     let name = unused_name(&schedule.file_prefix, clock::now_ms(), is_used);
-    auto_folder::save(shared, running, schedule, &name, None, 0).await?;
+    folder::save(shared, running, schedule, &name, None, 0).await?;
     Ok(name)
 }
 

@@ -8,6 +8,9 @@
 //! - The needs are read from the file itself, once for each version of it.
 //! - At most one thread reads, however often it is asked and however long a disk hangs.
 
+pub(super) mod buckets;
+pub(super) mod list;
+
 use std::{
     collections::{BTreeSet, HashMap},
     fs::File,
@@ -25,17 +28,15 @@ use strongroom_core::snapshot_auto::Schedule;
 use strongroom_seal::physical::KeyName;
 use tokio::sync::Mutex;
 
-use super::{
-    auto_folder::listed, backup::needs::RetainedChains, retained_buckets::RetainedInBuckets,
-    retained_list,
-};
+use self::buckets::RetainedInBuckets;
+use super::{continuous::needs::RetainedChains, scheduled::folder::listed};
 
 /// In the data directory.
 const LOCATIONS: &str = "snapshot-locations.json";
 /// The folder in the data directory for snapshots of data that DR replication replaced. Operators may delete it.
 pub(crate) const REPLACED: &str = "replaced";
 /// A file that could not be read is tried again after this time.
-pub(super) const RETRY: Duration = Duration::from_secs(30);
+pub(crate) const RETRY: Duration = Duration::from_secs(30);
 
 /// Where a schedule writes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -159,7 +160,7 @@ impl Location {
 }
 
 /// Records that this node writes the snapshots of `schedule`, and forgets locations that hold none any more. Blocks.
-pub(super) fn remember(data_dir: &Path, schedule: &Schedule) -> io::Result<()> {
+pub(crate) fn remember(data_dir: &Path, schedule: &Schedule) -> io::Result<()> {
     let dir = Path::new(&schedule.path_prefix);
     let inode = dir.metadata()?.ino();
     // This folder has another inode after it was deleted and created again.
@@ -168,7 +169,7 @@ pub(super) fn remember(data_dir: &Path, schedule: &Schedule) -> io::Result<()> {
         inode: (!is_own).then_some(inode),
         ..Location::of(schedule)
     };
-    retained_list::update(data_dir, LOCATIONS, |locations: &mut BTreeSet<Location>| {
+    list::update(data_dir, LOCATIONS, |locations: &mut BTreeSet<Location>| {
         if !locations.contains(&location) {
             locations.retain(|known| !known.files(data_dir).is_ok_and(|files| files.is_empty()));
             locations.insert(location);
@@ -177,7 +178,7 @@ pub(super) fn remember(data_dir: &Path, schedule: &Schedule) -> io::Result<()> {
 }
 
 fn load(data_dir: &Path) -> io::Result<BTreeSet<Location>> {
-    retained_list::load::<BTreeSet<Location>>(data_dir, LOCATIONS).map(BTreeSet::from_iter)
+    list::load::<BTreeSet<Location>>(data_dir, LOCATIONS).map(BTreeSet::from_iter)
 }
 
 /// Whether it is known to be neither a symbolic link nor a mount point, so that its files cannot outlive it.
@@ -246,7 +247,7 @@ fn scan_file(path: &Path, earlier: Option<Scanned>) -> io::Result<Scanned> {
 }
 
 /// Every key that takes part, also where one of several seals would be enough.
-pub(super) fn needed_keys(file: impl io::Read) -> Result<Vec<KeyName>, String> {
+pub(crate) fn needed_keys(file: impl io::Read) -> Result<Vec<KeyName>, String> {
     let mut collector = Collector::new();
     let whole = archive::read(file, |_, row| {
         collector.add(&row.key, &row.value);

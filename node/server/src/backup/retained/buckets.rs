@@ -25,11 +25,8 @@ use strongroom_core::{
 use strongroom_seal::physical::KeyName;
 use tokio::sync::{Mutex, mpsc};
 
-use super::{
-    auto_retention::{ENDING, taken_at},
-    retained::{RETRY, RetainedSnapshot, needed_keys},
-    retained_list,
-};
+use super::{RETRY, RetainedSnapshot, list, needed_keys};
+use crate::backup::scheduled::retention::{ENDING, taken_at};
 
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// In the data directory.
@@ -61,10 +58,9 @@ impl RetainedInBuckets {
     ) -> Result<Vec<RetainedSnapshot>, String> {
         let list = async {
             let data_dir = data_dir.to_owned();
-            let uploads = tokio::task::spawn_blocking(move || {
-                retained_list::load::<Uploads>(&data_dir, UPLOADS)
-            })
-            .await;
+            let uploads =
+                tokio::task::spawn_blocking(move || list::load::<Uploads>(&data_dir, UPLOADS))
+                    .await;
             let uploads = uploads
                 .map_err(|error| chain(&error))?
                 .map_err(|error| error.to_string())?;
@@ -124,8 +120,8 @@ impl RetainedInBuckets {
 }
 
 /// Records that this node starts an upload to the location `id`. Blocks.
-pub(super) fn remember(data_dir: &Path, id: String, url: String, now: u64) -> io::Result<()> {
-    retained_list::update(data_dir, UPLOADS, |uploads: &mut Uploads| {
+pub(crate) fn remember(data_dir: &Path, id: String, url: String, now: u64) -> io::Result<()> {
+    list::update(data_dir, UPLOADS, |uploads: &mut Uploads| {
         uploads.insert(id, (url, now));
     })
 }
@@ -173,7 +169,7 @@ async fn scan(location: &BucketLocation, known: &mut Files) -> io::Result<Vec<Re
     Ok(snapshots)
 }
 
-pub(super) async fn read_keys(client: &Client, name: &str) -> io::Result<Vec<KeyName>> {
+pub(crate) async fn read_keys(client: &Client, name: &str) -> io::Result<Vec<KeyName>> {
     let mut content = client.read(name).await?;
     let (sender, pieces) = mpsc::channel(4);
     let keys = tokio::task::spawn_blocking(move || {

@@ -19,7 +19,7 @@ fn continuation(name: &str) -> String {
 }
 
 /// The entries of the list `name`. Blocks.
-pub(super) fn load<L>(data_dir: &Path, name: &str) -> io::Result<Vec<L::Item>>
+pub(crate) fn load<L>(data_dir: &Path, name: &str) -> io::Result<Vec<L::Item>>
 where
     L: Default + DeserializeOwned + IntoIterator,
 {
@@ -29,7 +29,7 @@ where
 }
 
 /// Changes the list `name` durably. Blocks.
-pub(super) fn update<L>(data_dir: &Path, name: &str, change: impl FnOnce(&mut L)) -> io::Result<()>
+pub(crate) fn update<L>(data_dir: &Path, name: &str, change: impl FnOnce(&mut L)) -> io::Result<()>
 where
     L: Clone + Default + DeserializeOwned + PartialEq + Serialize,
 {

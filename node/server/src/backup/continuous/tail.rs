@@ -19,9 +19,9 @@ use strongroom_seal::physical::KeyName;
 
 use super::store::{self, BASE_TIMEOUT, TIMEOUT, within};
 use crate::{
+    backup::scheduled::bucket,
     keys::bundle::SealBundle,
     shared::{Running, Shared},
-    unsealed::auto_bucket,
 };
 
 /// The last file of a chain.
@@ -88,7 +88,7 @@ impl Tail {
         let _writing = running
             .retained
             .begin_writing(running.raft.state().applied());
-        let spooled = Box::pin(auto_bucket::spool(shared, running, None)).await;
+        let spooled = Box::pin(bucket::spool(shared, running, None)).await;
         let (file, index, taken_ms) = spooled.map_err(io::Error::other)?;
         if running.raft.state().timeline() != timeline {
             return Err(io::Error::other("a restore has replaced the data"));

@@ -12,7 +12,7 @@ use strongroom_core::{
     destination::{Destination, StorageType},
 };
 
-use crate::{keys::rows::failed, unsealed::retained_list};
+use crate::{backup::retained::list, keys::rows::failed};
 
 /// In the data directory.
 const NAME: &str = "backup-locations.json";
@@ -40,7 +40,7 @@ impl Directory {
 }
 
 fn load(data_dir: &Path) -> io::Result<Vec<(String, Vec<Visit>)>> {
-    retained_list::load::<Visits>(data_dir, NAME)
+    list::load::<Visits>(data_dir, NAME)
 }
 
 /// To be called before this node writes to `to`.
@@ -51,7 +51,7 @@ pub(super) async fn remember(data_dir: &Path, to: &Destination) -> io::Result<()
     }
     let (data_dir, id, url) = (data_dir.to_owned(), backup::location_id(to), to.url(""));
     let write = move || {
-        retained_list::update(&data_dir, NAME, |all: &mut Visits| {
+        list::update(&data_dir, NAME, |all: &mut Visits| {
             let visits = all.entry(id).or_default();
             visits.retain(|(_, known, _)| *known != inode);
             visits.push((url, inode, clock::now_ms() / 1000));

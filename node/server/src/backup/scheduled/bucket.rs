@@ -14,13 +14,14 @@ use strongroom_base::{clock, errors::chain};
 use strongroom_core::{destination::Destination, snapshot_auto::Schedule, snapshot_locations};
 use tokio::{runtime::Handle, sync::Mutex};
 
-use super::{
-    auto::STEP,
-    auto_folder::check_room,
-    retained_buckets,
-    save::{ScheduleStamp, Snapshot},
+use super::{STEP, folder::check_room};
+use crate::{
+    backup::{
+        retained::buckets,
+        save::{ScheduleStamp, Snapshot},
+    },
+    shared::{Running, Shared},
 };
-use crate::shared::{Running, Shared};
 
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
@@ -58,12 +59,12 @@ pub(super) async fn announce(
     let marked = snapshot_locations::mark_used(&core, &id, Instant::now() + STEP);
     marked.await.map_err(io::Error::other)?;
     let data = shared.config.storage.path.clone();
-    let remember = move || retained_buckets::remember(&data, id, url, clock::now_ms() / 1000);
+    let remember = move || buckets::remember(&data, id, url, clock::now_ms() / 1000);
     tokio::task::spawn_blocking(remember).await?
 }
 
 /// A snapshot in an unnamed file, its log index, and a time that none of its changes is later than.
-pub(super) async fn spool(
+pub(crate) async fn spool(
     shared: &Shared,
     running: &Running,
     stamp: Option<ScheduleStamp>,

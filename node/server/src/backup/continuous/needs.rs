@@ -24,12 +24,9 @@ use super::{
     written::{self, Directory},
 };
 use crate::{
+    backup::retained::{RETRY, RetainedSnapshot, buckets::read_keys},
     keys::rows::failed,
     shared::Running,
-    unsealed::{
-        retained::{RETRY, RetainedSnapshot},
-        retained_buckets::read_keys,
-    },
 };
 
 /// Keys by file URL.

@@ -12,12 +12,12 @@ use std::{
 use strongroom_core::snapshot_auto::Schedule;
 use tokio::runtime::Handle;
 
-use super::{
-    auto_retention::{ENDING, taken_at},
-    retained,
-    save::{ScheduleStamp, Snapshot},
-};
+use super::retention::{ENDING, taken_at};
 use crate::{
+    backup::{
+        retained,
+        save::{ScheduleStamp, Snapshot},
+    },
     process::files,
     shared::{Running, Shared},
 };
@@ -78,7 +78,7 @@ fn write(snapshot: &Snapshot, path: &Path, runtime: &Handle) -> io::Result<()> {
 }
 
 /// The files in `dir` that are named like the snapshots with this prefix.
-pub(super) fn listed(dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn listed(dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
     named(dir, prefix, ENDING)
 }
 

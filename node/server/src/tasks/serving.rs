@@ -19,8 +19,9 @@ use strongroom_core::{core::Core, ports::Timer};
 use strongroom_raft::Raft;
 use strongroom_seal::keyring::Keyring;
 
-use super::{backup, keyring};
+use super::keyring;
 use crate::{
+    backup::continuous,
     keys::{
         Keys,
         bundle::SealBundle,
@@ -79,7 +80,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, running: Arc<Running>, keyring: Ke
             former = Arc::downgrade(&served.core);
             let keys = Arc::clone(&served.keys);
             // Before the first write: backups and DR replication rely on its time.
-            backup::stamp_commands(&running, bundle.config.level());
+            continuous::stamp_commands(&running, bundle.config.level());
             running.core.store(Some(Arc::new(served)));
             running.between.store(false, Ordering::Release);
             drop(timing.take());

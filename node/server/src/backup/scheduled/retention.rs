@@ -7,7 +7,7 @@
 
 use strongroom_backup::snapshot::archive::Meta;
 
-pub(super) const ENDING: &str = ".snap";
+pub(crate) const ENDING: &str = ".snap";
 /// Of the time in a name, which is in nanoseconds.
 const TIME_DIGITS: usize = 19;
 
@@ -145,7 +145,7 @@ impl SnapshotFile {
 }
 
 /// The time in a snapshot's name, in nanoseconds. `None` if the name does not have this prefix and ending.
-pub(super) fn taken_at(name: &str, prefix: &str, ending: &str) -> Option<u64> {
+pub(crate) fn taken_at(name: &str, prefix: &str, ending: &str) -> Option<u64> {
     let digits = name
         .strip_prefix(prefix)?
         .strip_prefix('-')?

@@ -27,8 +27,8 @@ use strongroom_kit::Feature;
 use strongroom_raft::{Change, Effect};
 use tokio::task::JoinSet;
 
-use super::log_hold::Consumer;
 use crate::{
+    log_hold::Consumer,
     process::options::cluster_uuid,
     shared::{Running, Shared},
 };

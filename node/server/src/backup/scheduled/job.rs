@@ -17,15 +17,15 @@ use strongroom_kit::Feature;
 use tokio::sync::Mutex;
 
 use super::{
-    auto::{STEP, timeline},
-    auto_bucket,
-    auto_files::{ContentCache, PruneError, ScheduleFiles, directory_of},
-    auto_folder,
-    auto_history::{History, history, was_set_back},
-    auto_retention::{ENDING, Retention, taken_at, unused_name},
-    save::ScheduleStamp,
+    STEP, bucket,
+    files::{ContentCache, PruneError, ScheduleFiles, directory_of},
+    folder,
+    history::{History, history, was_set_back},
+    retention::{ENDING, Retention, taken_at, unused_name},
+    timeline,
 };
 use crate::{
+    backup::save::ScheduleStamp,
     process::options::cluster_uuid,
     shared::{Running, Shared},
 };
@@ -159,18 +159,12 @@ impl Job {
                 _ => files.used_bytes(&listed, &self.retention()).await,
             };
             let _turn = self.turn.lock().await;
-            Box::pin(auto_folder::save(
-                shared, running, schedule, &name, stamp, used,
-            ))
-            .await
+            Box::pin(folder::save(shared, running, schedule, &name, stamp, used)).await
         } else {
-            let announced = auto_bucket::announce(shared, running, schedule, &files.to);
+            let announced = bucket::announce(shared, running, schedule, &files.to);
             Box::pin(announced).await.map_err(about)?;
             let (turn, client) = (&self.turn, &files.client);
-            Box::pin(auto_bucket::save(
-                shared, running, turn, client, &name, stamp,
-            ))
-            .await
+            Box::pin(bucket::save(shared, running, turn, client, &name, stamp)).await
         };
         saved.map_err(about)?;
 

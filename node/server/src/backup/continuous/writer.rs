@@ -30,8 +30,8 @@ use super::{
     Progress, first_news, is_own, retention::EarlierTimelines, store, tail::Tail, written,
 };
 use crate::{
+    backup::scheduled::STEP,
     shared::{Running, Shared},
-    unsealed::auto::STEP,
 };
 
 const FILE_BYTES: usize = 4 << 20;

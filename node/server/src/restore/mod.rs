@@ -1,7 +1,7 @@
 //! Restoring a snapshot: from an upload of any size to the cluster's new data.
 //!
 //! Steps: (1) the upload is spooled to a file without a name, (2) read to its end and verified, (3) every member proves that it
-//! opens the keys that its rows need ([`restore_checks`]), (4) its rows are staged through the log, (5) step 3 is repeated, since
+//! opens the keys that its rows need ([`checks`]), (4) its rows are staged through the log, (5) step 3 is repeated, since
 //! staging may take long, (6) one command makes them the data of every node.
 //!
 //! Invariants
@@ -12,6 +12,11 @@
 //! - The cluster stays itself: members, cluster id and CA are those from before. Everything behind the barrier is the
 //!   snapshot's: tokens, mounts, secrets, recovery key.
 //! - Memory does not grow with the snapshot.
+
+pub(crate) mod checks;
+pub(crate) mod key_proof;
+mod member_proofs;
+pub(crate) mod upload;
 
 use std::{
     sync::Arc,
@@ -25,11 +30,9 @@ use strongroom_core::{
 use strongroom_raft::RestoreEnd;
 use tokio::sync::oneshot;
 
-use super::{
-    backup, restore_checks,
-    restore_upload::{self, Received},
-};
+use self::upload::Received;
 use crate::{
+    backup::continuous,
     cluster::{
         candidate::{Candidate, bad, lost, unavailable},
         staging::{self, Id, PAUSE, STEP},
@@ -62,7 +65,7 @@ pub(crate) async fn restore(
         creates_cluster: false,
         ..options
     };
-    let received = Box::pin(restore_upload::receive(shared, upload, options)).await?;
+    let received = Box::pin(upload::receive(shared, upload, options)).await?;
     let Received::Ready(candidate) = received else {
         return Err(changed("the backup needs unseal keys"));
     };
@@ -81,7 +84,7 @@ pub(crate) async fn restore(
     let before = raft.state().restores();
     let steps = Box::pin(async {
         staging::stage(raft, turn.id, &candidate).await?;
-        Box::pin(backup::flush(running)).await;
+        Box::pin(continuous::flush(running)).await;
         report = commit(shared, running, turn.id, &candidate, force).await?;
         Ok(())
     });
@@ -103,10 +106,7 @@ async fn check(
     force: bool,
 ) -> Result<SnapshotReport, SnapshotError> {
     drop(agree_on_level(running, candidate).await?);
-    let checked = Box::pin(restore_checks::in_cluster(
-        shared, running, candidate, force,
-    ))
-    .await?;
+    let checked = Box::pin(checks::in_cluster(shared, running, candidate, force)).await?;
     candidate.check_format(&checked.hsm).await?;
     Ok(checked.report)
 }
@@ -132,7 +132,7 @@ async fn commit(
                     .map_err(|_| changed("a join is in progress"))?,
             ),
         };
-        let checked = restore_checks::in_cluster(shared, running, candidate, force).await?;
+        let checked = checks::in_cluster(shared, running, candidate, force).await?;
         let (keyring, asked) = (checked.keyring, checked.members);
         let may_commit = || {
             let status = raft.status();
@@ -198,7 +198,7 @@ pub(crate) async fn create_cluster(
         creates_cluster: true,
         ..options
     };
-    match Box::pin(restore_upload::receive(shared, upload, options)).await? {
+    match Box::pin(upload::receive(shared, upload, options)).await? {
         Received::Ready(candidate) => order(shared, candidate, turn.id, options).await,
         Received::Locked(base) => {
             // A verification makes the node ask for the unseal keys.

@@ -1,0 +1,13 @@
+//! The background tasks of an unsealed node that belong to no larger feature.
+
+pub(crate) mod audit_failover;
+pub(crate) mod autopilot;
+pub(crate) mod feature_level;
+mod keyring;
+pub(crate) mod measure;
+pub(crate) mod readiness;
+pub(crate) mod seal_failover;
+pub(crate) mod serving;
+mod startup_files;
+pub(crate) mod sweep;
+pub(crate) mod unseal_trial;
