@@ -209,7 +209,7 @@ fn make_certificates(directory: &Path, host: &str) -> Result<(), String> {
     let ca_certificate = ca.self_signed(&ca_key).map_err(text)?;
 
     let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
-    let own = strongroom_server::process::hostname();
+    let own = strongroom_server::hostname();
     for name in [host.trim_matches(['[', ']']), own.as_str()] {
         if !name.is_empty() && !names.iter().any(|known| known == name) {
             names.push(name.to_owned());

@@ -13,10 +13,7 @@ use strongroom_backup::snapshot::archive::{self, Own, PutRow};
 use strongroom_base::{VERSION, clock, errors::chain};
 use strongroom_cli::{Context, Failure, options::Run, snapshot::Target};
 use strongroom_raft::{Identity, OfflineState};
-use strongroom_server::{
-    backup::save::{Source, describe},
-    process::options::cluster_uuid,
-};
+use strongroom_server::{Source, cluster_uuid, describe};
 
 /// `operator storage snapshot`.
 #[derive(Args)]

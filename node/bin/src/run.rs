@@ -13,7 +13,7 @@ use strongroom_cli::{
     output::Format,
     words,
 };
-use strongroom_server::process::hsm_helper;
+use strongroom_server::hsm_helper;
 
 use super::{
     commands::{Cli, definition},

@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::json;
 use strongroom_cli::{Context, Failure, options::Run, output::Format, secret, token};
 use strongroom_config::{self as config, Config, ConfigError, Loaded, LogFormat, LogLevel, Seal};
-use strongroom_server::{lifecycle::development::Development, process::scratch::Scratch};
+use strongroom_server::{Development, Scratch};
 use strongroom_telemetry::log_file::{self, LogFileOptions};
 use tracing::Level;
 use tracing_subscriber::{

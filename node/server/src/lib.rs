@@ -1,8 +1,4 @@
 //! Internal: the server. Configuration in, a serving node out, an exit code at the end.
-//!
-//! Order of start: harden the process, read the configuration, open the client port (health answers from the first
-//! moment), connect the HSM, then whatever the data directory says (see [`lifecycle`]). Order of stop: transfer
-//! leadership, drain clients, stop Raft, close the HSM.
 #![cfg_attr(
     test,
     allow(
@@ -13,287 +9,36 @@
     )
 )]
 
-pub mod backup;
-pub mod cluster;
-pub mod keys;
-pub mod lifecycle;
+mod backup;
+mod cluster;
+mod keys;
+mod lifecycle;
 mod log_hold;
-pub(crate) mod net;
-pub(crate) mod port;
-pub mod process;
+mod net;
+mod port;
+mod process;
 mod reload;
-pub(crate) mod replication;
+mod replication;
 mod restore;
-pub(crate) mod rotation;
-pub(crate) mod shared;
+mod rotation;
+mod run;
+mod shared;
 mod stop;
 mod tasks;
 
-use std::{
-    panic::AssertUnwindSafe,
-    process::ExitCode,
-    sync::{Arc, atomic::AtomicBool},
-    time::{Duration, Instant},
-};
-
-use arc_swap::{ArcSwap, ArcSwapOption};
-use strongroom_base::errors::chain;
-use strongroom_config::Config;
-use strongroom_core::Service;
-use strongroom_raft::Identity;
-use strongroom_seal::hsm::Hsm;
-use tokio::{
-    net::TcpListener,
-    signal::unix::{SignalKind, signal},
-    sync::{Notify, mpsc, watch},
-    task::JoinSet,
-};
-use tokio_util::sync::CancellationToken;
-
-use self::{
-    cluster::leave,
-    keys::{attempt::Unsealing, bundle::SealBundle, seals::seals},
-    lifecycle::{
-        development::{self, Development},
-        stage::FatalError,
+pub use self::{
+    backup::save::{Source, describe},
+    cluster::{candidate::Candidate, format0::is_format0, init::bootstrap},
+    keys::{
+        bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SealBundle},
+        cloud::KeyService,
+        seals::seals,
+        transit::TransitKey,
+        wire::{BarrierPort, SealWrapPort},
     },
-    net::{
-        listen::{self, ReloadableCert},
-        unix,
-    },
-    port::NodePort,
+    lifecycle::development::Development,
     process::{
-        harden, low_priority, memory,
-        options::{limits, listener_settings},
-        scheduling, systemd,
+        files, harden::harden, hostname, hsm_helper, options::cluster_uuid, scratch::Scratch,
     },
-    shared::{Phase, Shared},
+    run::run,
 };
-
-/// Threads for requests and Raft, however few cores there are: at least two, since one may block on the disk while the other
-/// answers requests (the log is written on a thread of its own). More threads than cores cost time: with three on two cores a
-/// request takes a twentieth longer.
-const MIN_WORKERS: usize = 2;
-/// Threads for the disk end when they have had no work for so long. They take turns at the watchdog's poll of the disk, every 200 ms, so
-/// as many stay as that fits in here, with their stacks and the allocator's caches. One must: work fails if there is none and none
-/// can be started.
-const IDLE_THREADS: Duration = Duration::from_millis(500);
-/// Open requests get this long to end at shutdown.
-const DRAIN: Duration = Duration::from_secs(15);
-/// The same, when there is nothing left that could answer them.
-const FATAL_DRAIN: Duration = Duration::from_secs(1);
-
-/// Runs a node until a signal ends it; with `development`, one that is ready to be tried out. 0: stopped as told; 1: could not start or
-/// cannot go on.
-pub fn run(config: Arc<Config>, development: Option<Development<'_>>) -> ExitCode {
-    strongroom_telemetry::install();
-    strongroom_raft::set_cache_size(memory::cache_bytes(config.cache_size));
-    // Before there are other threads: they take it over.
-    scheduling::no_interrupting();
-    strongroom_kit::aside::configure(config.cpu_pool_threads, low_priority::lower);
-    let workers = std::thread::available_parallelism().map_or(MIN_WORKERS, usize::from);
-    let runtime = match tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(workers.max(MIN_WORKERS))
-        .thread_keep_alive(IDLE_THREADS)
-        .enable_all()
-        .build()
-    {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            tracing::error!(%error, "the runtime could not be started");
-            return ExitCode::FAILURE;
-        }
-    };
-    // A panic must not wait, on its way out, for threads that never end.
-    let serving = AssertUnwindSafe(|| runtime.block_on(serve(config, development)));
-    let outcome = std::panic::catch_unwind(serving);
-    // Worker threads may sit in a call to the HSM that never returns.
-    runtime.shutdown_timeout(Duration::from_secs(2));
-    match outcome.unwrap_or_else(|_| Err("the node panicked".to_owned())) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            tracing::error!("{why}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Result<(), String> {
-    harden::harden(!config.disable_mlock).map_err(|error| chain(&error))?;
-    strongroom_core::augment_entropy(strongroom_seal::entropy::mix);
-    let (orders, incoming_orders) = mpsc::channel(1);
-    let hsm = Hsm::with_seals(seals(&config.seals(), &config), config.break_glass)
-        .map_err(|error| chain(&error))?;
-    let stop = CancellationToken::new();
-    let shared = Arc::new(Shared {
-        config: Arc::clone(&config),
-        seals: watch::Sender::new(config.seals()),
-        hsm,
-        phase: ArcSwap::from_pointee(first_phase(&config)),
-        orders,
-        restorer: Arc::default(),
-        unsealing: Unsealing::default(),
-        founding: ArcSwapOption::empty(),
-        has_joined: AtomicBool::new(false),
-        leaving: AtomicBool::new(false),
-        stop: stop.clone(),
-        started: Instant::now(),
-        changed: Notify::new(),
-        limits: limits(&config),
-    });
-    port::held_requests();
-    let intervals = tokio::spawn(strongroom_telemetry::run());
-    let stop_clients = CancellationToken::new();
-    let mut clients = JoinSet::new();
-    let mut certificates = Vec::new();
-    for listener in &config.listeners {
-        let socket = TcpListener::bind(listener.address)
-            .await
-            .map_err(|error| format!("listening on {}: {error}", listener.address))?;
-        let tls = match &listener.tls {
-            None => None,
-            Some(settings) => {
-                let certificate = ReloadableCert::load(settings.clone()).map_err(|e| chain(&e))?;
-                let tls = certificate.server_config().map_err(|e| chain(&e))?;
-                certificates.push(certificate);
-                Some(tls)
-            }
-        };
-        tracing::info!(address = %listener.address, tls = tls.is_some(), "listening");
-        let node = Arc::new(NodePort(Arc::clone(&shared)));
-        let settings = listener_settings(&shared.config, listener, &shared.limits);
-        clients.spawn(listen::serve(
-            socket,
-            listener.timeouts,
-            listener.proxies.clone(),
-            tls,
-            Service::for_clients(node, settings),
-            stop_clients.clone(),
-        ));
-    }
-
-    for listener in &config.unix_listeners {
-        let path = listener.socket.path.display();
-        let socket = unix::bind(&listener.socket)
-            .await
-            .map_err(|error| format!("listening on {path}: {error}"))?;
-        tracing::info!(%path, "listening");
-        let node = Arc::new(NodePort(Arc::clone(&shared)));
-        let settings = listener_settings(&shared.config, &listener.http, &shared.limits);
-        clients.spawn(listen::serve(
-            socket,
-            listener.http.timeouts,
-            listener.http.proxies.clone(),
-            None,
-            Service::for_clients(node, settings),
-            stop_clients.clone(),
-        ));
-    }
-
-    let signals = tokio::spawn(watch_signals(
-        stop.clone(),
-        certificates,
-        Arc::clone(&shared),
-    ));
-    let reloads = tokio::spawn(reload::run(Arc::clone(&shared)));
-    let outcome = tokio::select! {
-        outcome = lifecycle::drive(Arc::clone(&shared), incoming_orders, stop.clone()) => outcome,
-        // They end when they are told to, below.
-        Some(_) = clients.join_next() => Err(FatalError::Task("a listener")),
-        error = development::prepare(&shared, development) => Err(error),
-    };
-    stop.cancel();
-    reloads.abort();
-    systemd::stopping().await;
-    let drain = match &outcome {
-        Ok(()) => {
-            stop::leave(&shared).await;
-            DRAIN
-        }
-        Err(error) => {
-            // Now: a disk that hangs can hold up the rest.
-            tracing::error!(error = %chain(error), "fatal error; the node is stopping");
-            FATAL_DRAIN
-        }
-    };
-    // Clients learn first; a new leader has been chosen by now if this node led.
-    stop_clients.cancel();
-    let drained = tokio::time::timeout(drain, async {
-        while clients.join_next().await.is_some() {}
-    });
-    if drained.await.is_err() {
-        tracing::warn!("some requests did not finish before the shutdown timeout and were aborted");
-    }
-    // Nobody is left who may use a key.
-    stop::close(&shared).await;
-    signals.abort();
-    intervals.abort();
-    outcome.map_err(|error| chain(&error))
-}
-
-/// What `seal-status` says until the data directory has been opened, which takes a while after a crash.
-fn first_phase(config: &Config) -> Phase {
-    let dir = &config.storage.path;
-    // A join that was cut off, or a node that has left, may have the one file and not be a member. What does not parse is reported by
-    // the lifecycle.
-    let is_member =
-        matches!(Identity::load(dir), Ok(Some(_))) && matches!(leave::has_left(dir), Ok(false));
-    match SealBundle::load(dir) {
-        Ok(Some(bundle)) if is_member => Phase::Sealed {
-            config: bundle.config,
-            why: shared::STARTING.to_owned(),
-            failed: false,
-        },
-        Ok(_) | Err(_) => Phase::Starting,
-    }
-}
-
-/// First TERM or INT stops in order, a second exits at once; HUP reads the TLS certificates again and opens the log and audit files anew.
-async fn watch_signals(
-    stop: CancellationToken,
-    certificates: Vec<Arc<ReloadableCert>>,
-    shared: Arc<Shared>,
-) {
-    let (Ok(mut term), Ok(mut int), Ok(mut hup)) = (
-        signal(SignalKind::terminate()),
-        signal(SignalKind::interrupt()),
-        signal(SignalKind::hangup()),
-    ) else {
-        tracing::error!("signal handlers could not be installed; stop the node with SIGKILL");
-        return;
-    };
-    // Not earlier: the service manager may answer with a signal.
-    systemd::ready().await;
-    loop {
-        tokio::select! {
-            _ = hup.recv() => {
-                let is_running = !stop.is_cancelled();
-                if is_running {
-                    systemd::reloading().await;
-                }
-                strongroom_telemetry::log_file::reopen();
-                for certificate in &certificates {
-                    match certificate.reload() {
-                        Ok(()) => tracing::info!("reloaded the TLS certificates"),
-                        Err(error) => tracing::error!(error = %chain(&error), "reloading failed; the old TLS certificate stays in use"),
-                    }
-                }
-                if let Some(core) = shared.running().and_then(|running| running.core()) {
-                    core.audit().reopen().await;
-                }
-                if is_running {
-                    systemd::ready().await;
-                }
-                continue;
-            }
-            _ = term.recv() => {}
-            _ = int.recv() => {}
-        }
-        if stop.is_cancelled() {
-            tracing::warn!("received a second signal; exiting immediately");
-            strongroom_base::process::exit(1);
-        }
-        tracing::info!("stopping");
-        stop.cancel();
-    }
-}

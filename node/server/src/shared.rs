@@ -16,7 +16,8 @@ use strongroom_core::{
     Limits,
     core::Core,
     ports::{
-        InitError, InitRequest, InitResult, JoinError, JoinRequest, SnapshotError, UnsealTrial,
+        InitError, InitRequest, InitResult, JoinError, JoinRequest, SnapshotError, Stream,
+        UnsealTrial,
     },
     restore::{RestoreOptions, SnapshotReport},
     usage::{Census, Usage},
@@ -32,11 +33,20 @@ use zeroize::Zeroizing;
 
 use crate::{
     backup::{continuous::Flush, retained::Retained},
-    cluster::{candidate::Candidate, gate::JoinGate, staging::Restorer},
+    cluster::{
+        candidate::Candidate,
+        gate::JoinGate,
+        snapshot_error::unavailable,
+        staging::{Id, Restorer},
+    },
     keys::{Keys, attempt::Unsealing, bundle::SealBundle},
     log_hold::LogHold,
-    net::{cluster_tls::NodeIdentity, forward::SharedForwarder},
+    net::{cluster_tls::NodeIdentity, forward::Forwarder},
     replication::links::Links,
+    restore::{
+        changed,
+        upload::{self, Received},
+    },
     rotation::key_report::BriefSurveys,
     tasks::{readiness::Readiness, seal_failover::Failover},
 };
@@ -127,7 +137,7 @@ pub(crate) struct Running {
     /// There are newer keys than those in use, and they do not open: reads are better answered by others.
     pub(crate) keys_are_old: AtomicBool,
     pub(crate) seal_failover: Failover,
-    pub(crate) forwarder: SharedForwarder,
+    pub(crate) forwarder: Arc<Forwarder>,
     pub(crate) gate: JoinGate,
     /// Held for reading while a node is admitted, and for writing while the feature level is raised or a restore is committed.
     pub(crate) admissions: RwLock<()>,
@@ -435,3 +445,50 @@ pub(crate) const SNAPSHOT_WAITS: &str = "the snapshot is from a cluster with a S
 /// For who comes too late to make a cluster here.
 pub(crate) const HAS_CLUSTER: &str =
     "the node has joined a cluster or has been initialized in the meantime";
+
+/// Has the lifecycle make a new cluster of a snapshot, on a node that is in none.
+pub(crate) async fn create_cluster(
+    shared: &Shared,
+    upload: Stream,
+    options: RestoreOptions,
+) -> Result<SnapshotReport, SnapshotError> {
+    let turn = shared.restorer.turn(options.verify_only)?;
+    let options = RestoreOptions {
+        creates_cluster: true,
+        ..options
+    };
+    match Box::pin(upload::receive(shared, upload, options)).await? {
+        Received::Ready(candidate) => order(shared, candidate, turn.id, options).await,
+        Received::Locked(base) => {
+            // A verification makes the node ask for the unseal keys.
+            let options = RestoreOptions {
+                verify_only: true,
+                ..options
+            };
+            order(shared, base, turn.id, options).await?;
+            Err(changed("the node was unlocked during the upload"))
+        }
+    }
+}
+
+async fn order(
+    shared: &Shared,
+    candidate: Box<Candidate>,
+    id: Id,
+    options: RestoreOptions,
+) -> Result<SnapshotReport, SnapshotError> {
+    let (reply, answer) = oneshot::channel();
+    let order = Order::Restore {
+        candidate,
+        id,
+        options,
+        reply,
+    };
+    shared
+        .orders
+        .try_send(order)
+        .map_err(|_| unavailable("an initialization or a join is in progress".to_owned()))?;
+    answer
+        .await
+        .unwrap_or_else(|_| Err(unavailable("the node is shutting down".to_owned())))
+}

@@ -9,7 +9,7 @@ use strongroom_base::{clock, errors::chain};
 use strongroom_client::{ClientError, TlsParameters, one_request};
 use strongroom_config::{Config, Peers};
 use strongroom_raft::Identity;
-use strongroom_server::process::options::cluster_uuid;
+use strongroom_server::cluster_uuid;
 use tokio::net::TcpStream;
 
 use super::{Report, Status};

@@ -16,10 +16,7 @@ use strongroom_seal::{
     config::KeyOrigin,
     hsm::{self, Health, Hsm, HsmError, RemoteKey as _},
 };
-use strongroom_server::{
-    keys::{bundle::SealBundle, cloud::KeyService, seals::seals, transit::TransitKey},
-    process::harden::harden,
-};
+use strongroom_server::{KeyService, SealBundle, TransitKey, harden, seals};
 
 use super::{Report, Server, Status, listeners};
 

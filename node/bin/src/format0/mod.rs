@@ -21,11 +21,7 @@ use strongroom_base::errors::chain;
 use strongroom_config::{Config, Seal};
 use strongroom_raft::Identity;
 use strongroom_seal::hsm::Hsm;
-use strongroom_server::{
-    cluster::{candidate::Candidate, init},
-    keys::seals::seals,
-    process::harden::harden,
-};
+use strongroom_server::{Candidate, bootstrap, harden, seals};
 use tokio::runtime::Runtime;
 
 use self::{records::Records, source::Source, workspace::Workspace};
@@ -143,7 +139,7 @@ async fn restore(
     };
     let dir = &config.storage.path;
     identity.save(dir).map_err(Error::of)?;
-    let node = init::bootstrap(&config, dir).await.map_err(Error::of)?;
+    let node = bootstrap(&config, dir).await.map_err(Error::of)?;
     let id = uuid::Uuid::new_v4().into_bytes();
     let restored = async {
         candidate.check_format(hsm).await?;

@@ -24,11 +24,7 @@ use strongroom_seal::{
     wrap::SealWrapper,
 };
 use strongroom_server::{
-    cluster::format0::is_format0,
-    keys::{
-        bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SealBundle},
-        wire::{BarrierPort, SealWrapPort},
-    },
+    BarrierPort, KEYRING, RECOVERY_KEY, ROOT_KEY, SealBundle, SealWrapPort, is_format0,
 };
 use tokio::runtime::Runtime;
 

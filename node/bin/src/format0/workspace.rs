@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use strongroom_server::process::files;
+use strongroom_server::files;
 
 use super::Error;
 

@@ -17,7 +17,7 @@ use rustix::process::{Resource, getrlimit};
 use strongroom_base::{clock, errors::chain};
 use strongroom_cli::{Context, Failure, options::Run, progress::Progress};
 use strongroom_import::Options;
-use strongroom_server::process::harden::harden;
+use strongroom_server::harden;
 
 use self::{cluster::Cluster, report::Outcome};
 

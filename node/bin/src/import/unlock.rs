@@ -19,7 +19,7 @@ use strongroom_seal::{
     hsm::{HsmError, RemoteKey as _},
     secret::SecretBytes,
 };
-use strongroom_server::keys::{cloud::KeyService, transit::TransitKey};
+use strongroom_server::{KeyService, TransitKey};
 use zeroize::Zeroizing;
 
 /// A snapshot whose records can all be read.

@@ -23,7 +23,10 @@ use strongroom_core::{ports::SnapshotError, restore::PointInTime};
 use strongroom_raft::Change;
 use strongroom_seal::{config::SealConfig, needs::Wrapping};
 
-use super::candidate::{Candidate, bad, require_room, spool_error, unnamed};
+use super::{
+    candidate::{Candidate, require_room, unnamed},
+    snapshot_error::{bad, spool_error},
+};
 
 /// Bytes of changes that are sorted in memory.
 const RUN: u64 = 64 << 20;

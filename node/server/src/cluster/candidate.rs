@@ -13,7 +13,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
 use strongroom_backup::snapshot::{
     SEAL_CONFIG,
-    archive::{self, ArchiveError, SUMS_PATH, Whole},
+    archive::{self, SUMS_PATH, Whole},
     needs::{Collector, SnapshotNeeds},
 };
 use strongroom_base::errors::chain;
@@ -31,19 +31,13 @@ use strongroom_seal::{
 };
 use tokio::io::AsyncWriteExt as _;
 
+use super::snapshot_error::{archive_error, bad, spool_error, unavailable};
 use crate::keys::bundle::{KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle};
 
 /// Longest time an upload may stand still.
 const STALL: Duration = Duration::from_secs(60);
 /// Bytes of an upload between two checks of the free disk space.
 const LOOK_FOR_ROOM: u64 = 4 << 20;
-pub(crate) fn unavailable(why: String) -> SnapshotError {
-    SnapshotError::Unavailable(why)
-}
-
-pub(crate) fn bad(why: impl Into<String>) -> SnapshotError {
-    SnapshotError::BadSnapshot(why.into())
-}
 
 /// A verified snapshot and what is needed of it before its rows.
 pub struct Candidate {
@@ -210,20 +204,6 @@ fn keys_error(error: OpenKeyringError) -> SnapshotError {
     ))
 }
 
-pub(crate) fn archive_error(error: ArchiveError) -> SnapshotError {
-    if let ArchiveError::Caller(error) = error {
-        return spool_error(error);
-    }
-    tracing::info!(error = %chain(&error), "rejected a snapshot file");
-    bad(error.to_string())
-}
-
-pub(crate) fn spool_error(error: io::Error) -> SnapshotError {
-    unavailable(format!(
-        "storing the snapshot in the data directory for verification failed: {error}"
-    ))
-}
-
 /// Writes an upload to a file that has no name, so that nothing is left of it whatever happens. `room`: bytes that may
 /// still be written.
 async fn spool(
@@ -311,10 +291,6 @@ pub(super) fn unnamed(dir: &Path) -> io::Result<File> {
         .open(&path)?;
     std::fs::remove_file(&path)?;
     Ok(file)
-}
-
-pub(crate) fn lost() -> SnapshotError {
-    unavailable("leadership changed during the restore; nothing was changed, try again".to_owned())
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use strongroom_backup::snapshot::archive::{self, ArchiveError, Meta};
 use strongroom_core::{format0, ports::SnapshotError};
 use strongroom_seal::{barrier::Barrier, keyring::Keyring};
 
-use super::candidate::{archive_error, bad, spool_error, unavailable};
+use super::snapshot_error::{archive_error, bad, spool_error, unavailable};
 use crate::keys::wire::BarrierPort;
 
 /// The version that all builds of format 0 report, and the first of format 1 too.

@@ -1,12 +1,13 @@
 //! Into a cluster and out of it: created anew or from a snapshot, joined, left.
 
 pub(crate) mod backup_chain;
-pub mod candidate;
-pub mod format0;
+pub(crate) mod candidate;
+pub(crate) mod format0;
 pub(crate) mod gate;
-pub mod init;
+pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod leave;
+pub(crate) mod snapshot_error;
 pub(crate) mod staging;
 
 use std::path::Path;

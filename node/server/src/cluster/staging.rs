@@ -14,7 +14,10 @@ use strongroom_raft::{Command, Op, Outcome, ProposeError, Raft, RestoreEnd, Rest
 use strongroom_seal::barrier::core_key;
 use tokio::sync::mpsc;
 
-use super::candidate::{Candidate, archive_error, bad, lost, spool_error, unavailable};
+use super::{
+    candidate::Candidate,
+    snapshot_error::{archive_error, bad, lost, spool_error, unavailable},
+};
 use crate::keys::{bundle::KEYRING, snapshot_keys::SnapshotUnsealKeys};
 
 /// Bytes of rows in one log entry, about; and chunks read ahead.

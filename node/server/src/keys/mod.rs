@@ -9,16 +9,17 @@
 //! - A node whose HSM does not open the newest keys has others answer its reads, and does not stay the leader.
 
 pub(crate) mod attempt;
-pub mod bundle;
-pub mod cloud;
+pub(crate) mod bundle;
+pub(crate) mod cloud;
 pub(crate) mod key_use;
 pub(crate) mod kms;
 pub(crate) mod replication;
 pub(crate) mod rows;
-pub mod seals;
+pub(crate) mod seals;
 pub(crate) mod snapshot_keys;
-pub mod transit;
-pub mod wire;
+pub(crate) mod transit;
+pub(crate) mod trial;
+pub(crate) mod wire;
 
 use std::{sync::Arc, time::Duration};
 

@@ -14,7 +14,7 @@
 //! - Before unseal no connection to a peer is made or accepted.
 
 pub(crate) mod create;
-pub mod development;
+pub(crate) mod development;
 pub(crate) mod joining;
 mod recovery;
 pub(crate) mod stage;
@@ -35,8 +35,8 @@ use tokio_util::sync::CancellationToken;
 use self::{
     create::{LOST_INIT, initialize, reply_when_ready, restore},
     joining::{WAITS, configured_targets, join_round, ordered_join, wait_for_unseal_keys},
-    stage::{FatalError, SealedNode, Stage},
-    startup::{StartError, announce, own_info, start},
+    stage::{FatalError, SealedNode, Stage, StartError},
+    startup::{announce, own_info, start},
 };
 use crate::{
     cluster::{

@@ -5,7 +5,10 @@ use std::{path::Path, sync::Arc};
 use strongroom_raft::{Options, Stores, Transport, applied_peers_file, peers_file};
 use tokio_util::sync::CancellationToken;
 
-use super::{set_failed, stage::FatalError, startup::StartError};
+use super::{
+    set_failed,
+    stage::{FatalError, StartError},
+};
 use crate::{
     keys::bundle::SealBundle,
     port::unseal::audit_start,

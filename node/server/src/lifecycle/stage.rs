@@ -47,3 +47,15 @@ impl From<SealedNode> for Stage {
         Self::Sealed(Box::new(node))
     }
 }
+
+/// Why Raft was not started.
+pub(crate) enum StartError {
+    Fatal(FatalError),
+    /// The node was told to stop; its stores are closed.
+    Stopped,
+    /// The cause may go away: a port in use, for one.
+    Again {
+        why: String,
+        stores: Option<Stores>,
+    },
+}

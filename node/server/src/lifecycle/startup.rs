@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     recovery::{self, recover},
-    stage::FatalError,
+    stage::{FatalError, StartError},
 };
 use crate::{
     backup::{continuous, retained::Retained, save, scheduled},
@@ -33,6 +33,7 @@ use crate::{
     net::{
         cluster_tls::{self, ClusterTls},
         forward::{self, Forwarder},
+        forwarded,
     },
     port::{NodePort, member_calls, unseal},
     process::{
@@ -52,16 +53,6 @@ use crate::{
 
 /// How often this node re-announces its address and version.
 const ANNOUNCE: Duration = Duration::from_secs(60);
-pub(crate) enum StartError {
-    Fatal(FatalError),
-    /// The node was told to stop; its stores are closed.
-    Stopped,
-    /// The cause may go away: a port in use, for one.
-    Again {
-        why: String,
-        stores: Option<Stores>,
-    },
-}
 
 /// What the cluster port needs besides Raft: its sockets and certificates.
 async fn cluster_port(
@@ -165,7 +156,7 @@ pub(crate) async fn start(
     let node = Arc::new(NodePort(Arc::clone(shared)));
     let service = Service::for_followers(node, forwarded_settings(config, &shared.limits));
     let calls = member_calls::handler(Arc::clone(shared));
-    tokio::spawn(forward::serve(incoming, service, calls));
+    tokio::spawn(forwarded::serve(incoming, service, calls));
     let serve = serving::keep(Arc::clone(shared), Arc::clone(&running), keyring);
     running.spawn_critical("serving", stop, serve);
     let tidy = restore::tidy(Arc::clone(shared), Arc::clone(&running));

@@ -10,8 +10,6 @@
 
 use std::{
     collections::HashMap,
-    convert::Infallible,
-    net::Ipv4Addr,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicUsize, Ordering},
@@ -25,21 +23,16 @@ use futures_util::{
     future::{BoxFuture, Shared},
 };
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::{body::Body, client::conn::http2::SendRequest, service::service_fn};
+use hyper::{body::Body, client::conn::http2::SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use metrics::{
     Counter, Gauge, Histogram, counter, describe_counter, describe_gauge, describe_histogram,
     gauge, histogram,
 };
 use strongroom_base::errors::chain;
-use strongroom_core::{
-    Connection, Service,
-    ports::{ForwardError, Stream},
-};
-use strongroom_raft::{IncomingStream, PeerStream, Raft, Role};
-use tokio::sync::{mpsc, watch};
-
-use super::member_call;
+use strongroom_core::ports::{ForwardError, Stream};
+use strongroom_raft::{PeerStream, Raft, Role};
+use tokio::sync::watch;
 
 /// ALPN name of forwarded requests; the number is the version of what is spoken inside.
 pub(crate) const ALPN: &str = "strongroom-forward/1";
@@ -447,49 +440,6 @@ fn prepare(mut head: http::request::Parts) -> Result<http::request::Parts, Forwa
     }
     Ok(head)
 }
-
-/// Serves forwarded requests as they come in from peers, until the sending side is dropped.
-pub(crate) async fn serve(
-    mut streams: mpsc::Receiver<IncomingStream>,
-    service: Service,
-    calls: member_call::Handler,
-) {
-    while let Some(incoming) = streams.recv().await {
-        let (service, calls) = (service.clone(), Arc::clone(&calls));
-        tokio::spawn(async move {
-            let from = incoming.from;
-            // The other node says with every request where it came from.
-            let connection = Connection::new(Ipv4Addr::UNSPECIFIED.into(), None);
-            let service = service_fn(move |request| {
-                let (service, connection) = (service.clone(), connection.clone());
-                let call = member_call::name_of(&request).map(|name| (name, Arc::clone(&calls)));
-                async move {
-                    Ok::<_, Infallible>(match call {
-                        Some((name, calls)) => {
-                            member_call::respond(&calls, name, request.into_body()).await
-                        }
-                        None => service.answer(request, &connection).await,
-                    })
-                }
-            });
-            let serving = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
-                .timer(TokioTimer::new())
-                .keep_alive_interval(Some(Duration::from_secs(5)))
-                .max_concurrent_streams(1024)
-                // The certificates of clients travel in a header.
-                .max_header_list_size(128 << 10)
-                .initial_stream_window_size(1 << 20)
-                .initial_connection_window_size(16 << 20)
-                .serve_connection(TokioIo::new(incoming.stream), service);
-            if let Err(error) = serving.await {
-                tracing::debug!(%error, from, "a forwarding connection closed");
-            }
-        });
-    }
-}
-
-/// Shared by the lifecycle and the API.
-pub(crate) type SharedForwarder = Arc<Forwarder>;
 
 #[cfg(test)]
 mod tests {

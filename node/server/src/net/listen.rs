@@ -5,14 +5,7 @@
 //! - A peer that stalls in the handshake or in the request head is cut off.
 //! - Certificates are read again on demand; a pair that does not load leaves the old one in use.
 
-use std::{
-    io::{self, IoSlice},
-    net::IpAddr,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use rustix::process::{Resource, getrlimit};
@@ -27,7 +20,7 @@ use strongroom_core::{Certificates, Connection, Service, places::Places};
 use strongroom_kit::tls::ClientVerifier;
 use strongroom_raft::ReadAhead;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::watch,
 };
@@ -36,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     activity::Protocol,
+    begun::Begun,
     connection::{self, Accepted, Http},
     proxy,
 };
@@ -268,78 +262,6 @@ async fn read_version(stream: &mut (impl AsyncRead + Unpin), head: &mut Vec<u8>)
         }
     }
     Ok(())
-}
-
-/// A stream of which the first bytes have been read: they are given again.
-pub(crate) struct Begun<S> {
-    head: Vec<u8>,
-    given: usize,
-    stream: S,
-}
-
-impl<S> Begun<S> {
-    /// `head` was read from `stream`.
-    pub(crate) fn new(head: Vec<u8>, stream: S) -> Self {
-        Self {
-            head,
-            given: 0,
-            stream,
-        }
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for Begun<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let this = &mut *self;
-        let left = this.head.get(this.given..).unwrap_or_default();
-        let Some(now) = left
-            .get(..left.len().min(into.remaining()))
-            .filter(|now| !now.is_empty())
-        else {
-            return Pin::new(&mut this.stream).poll_read(context, into);
-        };
-        into.put_slice(now);
-        this.given += now.len();
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Begun<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        match bytes {
-            // As nearly every answer is. `send` does not go through the kernel's file layer, as `writev` does.
-            [one] => Pin::new(&mut self.stream).poll_write(context, one),
-            _ => Pin::new(&mut self.stream).poll_write_vectored(context, bytes),
-        }
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
 }
 
 /// The certificates that a client has shown.

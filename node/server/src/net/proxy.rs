@@ -15,7 +15,7 @@ use strongroom_config::Proxies;
 use strongroom_core::is_among;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use super::listen::Begun;
+use super::begun::Begun;
 
 /// Longest prefix, bytes. Version 2 can be 64 KiB; what load balancers add to the addresses is some hundred.
 const LONGEST: usize = 4096;

@@ -13,7 +13,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use metrics::{Counter, counter, describe_counter};
 use serde_json::{Map, Value};
@@ -44,7 +43,7 @@ use zeroize::Zeroizing;
 use crate::{
     backup::save::Snapshot,
     cluster::join,
-    keys::rows::Rows,
+    keys::{rows::Rows, trial},
     process::{BUILD_DATE, hostname, options::cluster_uuid},
     restore,
     rotation::{
@@ -52,7 +51,7 @@ use crate::{
     },
     shared::{self, Order, Phase, REMOVED, Running, Shared},
     stop,
-    tasks::{autopilot, unseal_trial},
+    tasks::autopilot,
 };
 
 /// [`Node`] on the shared state.
@@ -576,7 +575,7 @@ impl Node for NodePort {
             if !self.is_empty() {
                 return Err(SnapshotError::Unavailable(shared::HAS_CLUSTER.to_owned()));
             }
-            tokio::spawn(async move { restore::create_cluster(&shared, file, options).await })
+            tokio::spawn(async move { shared::create_cluster(&shared, file, options).await })
         } else {
             let running = shared.running().ok_or_else(sealed)?;
             if !running.raft.role().is_ready_leader {
@@ -645,7 +644,7 @@ impl Node for NodePort {
 
     async fn try_unseal(&self) -> Option<String> {
         match self.0.running() {
-            Some(running) => unseal_trial::obstacle(&self.0, &running.bundle.load_full()).await,
+            Some(running) => trial::obstacle(&self.0.hsm, &running.bundle.load_full()).await,
             None => Some("it is sealed".to_owned()),
         }
     }

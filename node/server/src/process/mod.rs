@@ -1,13 +1,13 @@
 //! Process settings, and utilities for all parts of the server.
 
 pub mod files;
-pub mod harden;
+pub(crate) mod harden;
 pub mod hsm_helper;
 pub(crate) mod low_priority;
 pub(crate) mod memory;
-pub mod options;
+pub(crate) mod options;
 pub(crate) mod scheduling;
-pub mod scratch;
+pub(crate) mod scratch;
 pub(crate) mod systemd;
 
 use std::time::Duration;

@@ -20,10 +20,10 @@ use sha2::{Digest as _, Sha256};
 use strongroom_kit::{Secret, encoding, made};
 use zeroize::Zeroizing;
 
-use super::wire::ALPN;
+use super::wire::{ALPN, Stop};
 use crate::{
     keys::{
-        replication::{Authority, Upstream},
+        replication::{Authority, KnownSecondary, ReplicationState, Upstream},
         rows::failed,
     },
     net::cluster_tls,
@@ -163,6 +163,23 @@ pub(super) fn client_tls(upstream: &Upstream) -> Result<Arc<ClientConfig>, Strin
         .map_err(failed)?;
     config.alpn_protocols = vec![ALPN.into()];
     Ok(Arc::new(config))
+}
+
+/// The ID and the record of the secondary that has this certificate.
+pub(super) fn known<'s>(
+    state: &'s ReplicationState,
+    certificate: &str,
+) -> Result<(&'s str, &'s KnownSecondary), Stop> {
+    let mut all = state
+        .authority
+        .iter()
+        .flat_map(|authority| &authority.secondaries);
+    match all.find(|(_, known)| known.certificate == certificate) {
+        Some((id, known)) => Ok((id, known)),
+        None => Err(Stop::Refused(
+            "this secondary was revoked, or its activation token has expired".to_owned(),
+        )),
+    }
 }
 
 #[cfg(test)]

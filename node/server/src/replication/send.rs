@@ -22,11 +22,11 @@ use strongroom_seal::{
 use tokio::sync::mpsc;
 
 use super::{
+    credentials::known,
     dial,
     position::{self, Position},
     primary_keys, protection,
     rows::{Layers, LocalKeys, OpenError, key_of, size_of},
-    source::known,
     wire::{BATCH_BYTES, Changes, Copied, Down, HEARTBEAT, Point, Rows, Stop},
 };
 use crate::{

@@ -14,7 +14,7 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    credentials::fingerprint,
+    credentials::{fingerprint, known},
     dial::own_addresses,
     measure,
     operations::Operation,
@@ -26,10 +26,7 @@ use super::{
     wire::{self, Ack, Down, DownMessage, HEARTBEAT, Hello, Purpose, Stop, Welcome},
 };
 use crate::{
-    keys::{
-        replication::{KnownSecondary, ReplicationState},
-        rows::failed,
-    },
+    keys::rows::failed,
     shared::{Running, Shared},
 };
 
@@ -44,23 +41,6 @@ const LINGER: Duration = Duration::from_secs(3600);
 const QUEUE: usize = 2;
 
 type Connection = wire::Connection<PeerStream>;
-
-/// The ID and the record of the secondary that has this certificate.
-pub(super) fn known<'s>(
-    state: &'s ReplicationState,
-    certificate: &str,
-) -> Result<(&'s str, &'s KnownSecondary), Stop> {
-    let mut all = state
-        .authority
-        .iter()
-        .flat_map(|authority| &authority.secondaries);
-    match all.find(|(_, known)| known.certificate == certificate) {
-        Some((id, known)) => Ok((id, known)),
-        None => Err(Stop::Refused(
-            "this secondary was revoked, or its activation token has expired".to_owned(),
-        )),
-    }
-}
 
 /// Serves one connection to its end.
 pub(super) async fn serve(shared: Arc<Shared>, running: Arc<Running>, stream: PeerStream) {

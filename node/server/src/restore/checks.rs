@@ -15,7 +15,10 @@ use super::{
     member_proofs::{self, Allowance, MemberProof},
 };
 use crate::{
-    cluster::candidate::{Candidate, bad, unavailable},
+    cluster::{
+        candidate::Candidate,
+        snapshot_error::{bad, unavailable},
+    },
     keys::{
         bundle::{KEYRING, SealBundle},
         replication::ReplicationState,

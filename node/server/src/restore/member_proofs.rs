@@ -18,7 +18,7 @@ use strongroom_raft::MemberStatus;
 
 use super::key_proof::{self, ProofFailure, ProofRequest, ProofResponse};
 use crate::{
-    cluster::candidate::{bad, unavailable},
+    cluster::snapshot_error::{bad, unavailable},
     net::member_call::{self, CallError},
     shared::Running,
 };

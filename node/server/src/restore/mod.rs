@@ -28,19 +28,19 @@ use strongroom_core::{
     restore::{RestoreOptions, SnapshotReport},
 };
 use strongroom_raft::RestoreEnd;
-use tokio::sync::oneshot;
 
 use self::upload::Received;
 use crate::{
     backup::continuous,
     cluster::{
-        candidate::{Candidate, bad, lost, unavailable},
+        candidate::Candidate,
+        snapshot_error::{bad, lost, unavailable},
         staging::{self, Id, PAUSE, STEP},
     },
     keys::rows::Rows,
     process::jittered,
     rotation::feature_level::Agreement,
-    shared::{Order, Running, Shared},
+    shared::{Running, Shared},
 };
 
 /// How long the answer waits for this node to serve the new data.
@@ -163,7 +163,7 @@ async fn commit(
     Err(changed("the cluster's keys keep changing"))
 }
 
-fn changed(what: &str) -> SnapshotError {
+pub(crate) fn changed(what: &str) -> SnapshotError {
     unavailable(format!("{what}; nothing was changed, try again"))
 }
 
@@ -185,53 +185,6 @@ async fn agree_on_level<'r>(
         Err(ClusterError::NotLeader) => Err(lost()),
         Err(ClusterError::Unavailable(why) | ClusterError::Failed(why)) => Err(unavailable(why)),
     }
-}
-
-/// Has the lifecycle make a new cluster of a snapshot, on a node that is in none.
-pub(crate) async fn create_cluster(
-    shared: &Shared,
-    upload: Stream,
-    options: RestoreOptions,
-) -> Result<SnapshotReport, SnapshotError> {
-    let turn = shared.restorer.turn(options.verify_only)?;
-    let options = RestoreOptions {
-        creates_cluster: true,
-        ..options
-    };
-    match Box::pin(upload::receive(shared, upload, options)).await? {
-        Received::Ready(candidate) => order(shared, candidate, turn.id, options).await,
-        Received::Locked(base) => {
-            // A verification makes the node ask for the unseal keys.
-            let options = RestoreOptions {
-                verify_only: true,
-                ..options
-            };
-            order(shared, base, turn.id, options).await?;
-            Err(changed("the node was unlocked during the upload"))
-        }
-    }
-}
-
-async fn order(
-    shared: &Shared,
-    candidate: Box<Candidate>,
-    id: Id,
-    options: RestoreOptions,
-) -> Result<SnapshotReport, SnapshotError> {
-    let (reply, answer) = oneshot::channel();
-    let order = Order::Restore {
-        candidate,
-        id,
-        options,
-        reply,
-    };
-    shared
-        .orders
-        .try_send(order)
-        .map_err(|_| unavailable("an initialization or a join is in progress".to_owned()))?;
-    answer
-        .await
-        .unwrap_or_else(|_| Err(unavailable("the node is shutting down".to_owned())))
 }
 
 fn serves_after(running: &Running, restores: u64) -> bool {

@@ -22,7 +22,8 @@ use super::key_proof;
 use crate::{
     cluster::{
         backup_chain::{Chain, Disk, position, refused},
-        candidate::{self, Candidate, is_transient, unavailable},
+        candidate::{self, Candidate, is_transient},
+        snapshot_error::unavailable,
     },
     shared::Shared,
 };

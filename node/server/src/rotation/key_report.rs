@@ -21,10 +21,9 @@ use tokio::sync::Mutex;
 
 use crate::{
     backup::retained::RetainedSnapshot,
-    keys::{bundle::SealBundle, rows::failed},
+    keys::{bundle::SealBundle, rows::failed, trial},
     net::member_call::{self, CallError},
     shared::{Running, Shared},
-    tasks::unseal_trial,
 };
 
 /// The name of the call between members.
@@ -271,7 +270,7 @@ async fn unseal_error(shared: &Shared, running: &Running) -> Option<String> {
         return None;
     }
     let bundle = running.bundle.load_full();
-    let trial = tokio::time::timeout(DETAILS_TIMEOUT, unseal_trial::obstacle(shared, &bundle));
+    let trial = tokio::time::timeout(DETAILS_TIMEOUT, trial::obstacle(&shared.hsm, &bundle));
     let timed_out = |_| Some("its seal did not respond in time".to_owned());
     trial.await.unwrap_or_else(timed_out)
 }

@@ -14,10 +14,13 @@ use std::{
 
 use strongroom_base::{clock, errors::chain};
 use strongroom_core::ports::{SealTrial, UnsealTrial};
-use strongroom_seal::hsm::{Health, HsmError};
+use strongroom_seal::hsm::Health;
 
 use crate::{
-    keys::bundle::{OpenKeyringError, SealBundle},
+    keys::{
+        bundle::SealBundle,
+        trial::{Obstacle, try_keys},
+    },
     process::jittered,
     shared::{Running, Shared},
 };
@@ -26,17 +29,6 @@ use crate::{
 const CALM: Duration = Duration::from_secs(60);
 /// The same at first, and after one that has failed.
 const SOON: Duration = Duration::from_secs(5);
-
-/// Why a node could not unseal itself.
-#[derive(Debug, thiserror::Error)]
-enum Obstacle {
-    /// The seal responds, and does not decrypt the keys.
-    #[error("{0}")]
-    FailedProof(String),
-    /// An outage, or an HSM that refuses all calls by itself.
-    #[error("{0}")]
-    Inconclusive(String),
-}
 
 /// Opens the keys of seals that were away, as soon as they are back. Never returns.
 pub(crate) async fn mend(shared: Arc<Shared>) {
@@ -68,7 +60,7 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
             continue;
         }
         let known = running.unseal_trial.load_full();
-        let outcome = try_keys(&shared, &bundle).await;
+        let outcome = try_keys(&shared.hsm, &bundle).await;
         let why = outcome.as_ref().err().map(ToString::to_string);
         let tried = try_all(&shared, &bundle, why, known.as_deref()).await;
         if is_disturbed() {
@@ -93,40 +85,6 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
             shared.hsm.reinitialize().await;
         }
     }
-}
-
-/// Why this node could not unseal itself now; `None`: it could.
-pub(crate) async fn obstacle(shared: &Shared, bundle: &SealBundle) -> Option<String> {
-    let outcome = try_keys(shared, bundle).await;
-    outcome.err().map(|obstacle| obstacle.to_string())
-}
-
-async fn try_keys(shared: &Shared, bundle: &SealBundle) -> Result<(), Obstacle> {
-    let (hsm, config) = (&shared.hsm, &bundle.config);
-    if hsm.has_break_glass_key(config) {
-        return Err(Obstacle::Inconclusive("break_glass is set".to_owned()));
-    }
-    if let Err(error) = hsm.try_any_seal(config).await {
-        let has_hsm = config.active_parts().any(|part| part.kept.is_none());
-        return Err(
-            if matches!(error, HsmError::Misconfigured { .. }) && !has_hsm {
-                Obstacle::FailedProof(chain(&error))
-            } else {
-                Obstacle::Inconclusive(chain(&error))
-            },
-        );
-    }
-    bundle.try_open(hsm).await.map_err(|error| match &error {
-        OpenKeyringError::Hsm(cause) if *cause != HsmError::Rejected => {
-            Obstacle::Inconclusive(chain(&error))
-        }
-        OpenKeyringError::Hsm(_) | OpenKeyringError::Keyring(_) | OpenKeyringError::Damaged(_) => {
-            Obstacle::FailedProof(format!(
-                "decrypting the root key and the keyring: {}",
-                chain(&error)
-            ))
-        }
-    })
 }
 
 async fn try_all(

@@ -19,7 +19,7 @@ use strongroom_seal::physical::KeyName;
 
 use super::store::{self, BASE_TIMEOUT, TIMEOUT, within};
 use crate::{
-    backup::scheduled::bucket,
+    backup::spool::spool,
     keys::bundle::SealBundle,
     shared::{Running, Shared},
 };
@@ -88,7 +88,7 @@ impl Tail {
         let _writing = running
             .retained
             .begin_writing(running.raft.state().applied());
-        let spooled = Box::pin(bucket::spool(shared, running, None)).await;
+        let spooled = Box::pin(spool(shared, running, None)).await;
         let (file, index, taken_ms) = spooled.map_err(io::Error::other)?;
         if running.raft.state().timeline() != timeline {
             return Err(io::Error::other("a restore has replaced the data"));

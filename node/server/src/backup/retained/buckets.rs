@@ -26,7 +26,7 @@ use strongroom_seal::physical::KeyName;
 use tokio::sync::{Mutex, mpsc};
 
 use super::{RETRY, RetainedSnapshot, list, needed_keys};
-use crate::backup::scheduled::retention::{ENDING, taken_at};
+use crate::backup::names::{ENDING, taken_at};
 
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// In the data directory.

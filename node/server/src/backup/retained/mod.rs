@@ -29,7 +29,7 @@ use strongroom_seal::physical::KeyName;
 use tokio::sync::Mutex;
 
 use self::buckets::RetainedInBuckets;
-use super::{continuous::needs::RetainedChains, scheduled::folder::listed};
+use super::{continuous::needs::RetainedChains, names::listed};
 
 /// In the data directory.
 const LOCATIONS: &str = "snapshot-locations.json";

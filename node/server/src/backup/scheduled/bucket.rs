@@ -3,23 +3,18 @@
 //! Invariant: the snapshot is first written to an unnamed local file, so a slow bucket holds neither a checkpoint nor a download slot.
 
 use std::{
-    fs::{self, File, OpenOptions},
-    io::{self, Seek as _},
-    os::unix::fs::OpenOptionsExt as _,
+    io,
     time::{Duration, Instant},
 };
 
 use strongroom_backup::destination::Client;
-use strongroom_base::{clock, errors::chain};
+use strongroom_base::clock;
 use strongroom_core::{destination::Destination, snapshot_auto::Schedule, snapshot_locations};
-use tokio::{runtime::Handle, sync::Mutex};
+use tokio::sync::Mutex;
 
-use super::{STEP, folder::check_room};
+use super::STEP;
 use crate::{
-    backup::{
-        retained::buckets,
-        save::{ScheduleStamp, Snapshot},
-    },
+    backup::{retained::buckets, save::ScheduleStamp, spool::spool},
     shared::{Running, Shared},
 };
 
@@ -61,46 +56,4 @@ pub(super) async fn announce(
     let data = shared.config.storage.path.clone();
     let remember = move || buckets::remember(&data, id, url, clock::now_ms() / 1000);
     tokio::task::spawn_blocking(remember).await?
-}
-
-/// A snapshot in an unnamed file, its log index, and a time that none of its changes is later than.
-pub(crate) async fn spool(
-    shared: &Shared,
-    running: &Running,
-    stamp: Option<ScheduleStamp>,
-) -> Result<(File, u64, u64), String> {
-    let snapshot = Snapshot::take(shared, running)
-        .await
-        .map_err(|error| chain(&error))?
-        .stamped(stamp);
-    let (index, taken_ms) = (snapshot.meta().index, clock::now_ms());
-    let storage = &shared.config.storage;
-    let (data, reserve, runtime) = (
-        storage.path.clone(),
-        storage.disk_reserve,
-        Handle::current(),
-    );
-    let write = move || -> io::Result<File> {
-        check_room(
-            strongroom_raft::room_above_reserve(&data, reserve)?,
-            snapshot.meta().size,
-        )?;
-        let path = data.join(format!("snapshot-upload-{:x}", rand::random::<u64>()));
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path)?;
-        fs::remove_file(&path)?;
-        let out = snapshot.write(io::BufWriter::with_capacity(256 << 10, file), &runtime)?;
-        let mut file = out.into_inner().map_err(io::IntoInnerError::into_error)?;
-        file.rewind()?;
-        Ok(file)
-    };
-    let written = tokio::task::spawn_blocking(write).await;
-    written
-        .map_err(|error| error.to_string())?
-        .map(|file| (file, index, taken_ms))
-        .map_err(|error| format!("the local copy for the upload: {error}"))
 }

@@ -19,7 +19,8 @@ use strongroom_backup::{
 use strongroom_base::errors::chain;
 use strongroom_core::{destination::Destination, snapshot_auto::Schedule};
 
-use super::retention::{Content, ENDING, Ownership, Retention, SnapshotFile, taken_at};
+use super::retention::{Content, Ownership, Retention, SnapshotFile};
+use crate::backup::names::{ENDING, taken_at};
 
 /// Enough for `meta.json`, which comes first in a snapshot.
 const HEADER_BYTES: usize = 64 << 10;

@@ -6,17 +6,18 @@ use std::{
     fs::{self, File, OpenOptions},
     io,
     os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use strongroom_core::snapshot_auto::Schedule;
 use tokio::runtime::Handle;
 
-use super::retention::{ENDING, taken_at};
 use crate::{
     backup::{
+        names::named,
         retained,
         save::{ScheduleStamp, Snapshot},
+        spool::check_room,
     },
     process::files,
     shared::{Running, Shared},
@@ -77,11 +78,6 @@ fn write(snapshot: &Snapshot, path: &Path, runtime: &Handle) -> io::Result<()> {
     file.sync_all()
 }
 
-/// The files in `dir` that are named like the snapshots with this prefix.
-pub(crate) fn listed(dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
-    named(dir, prefix, ENDING)
-}
-
 /// Removes what interrupted attempts have left.
 fn clear_aside(dir: &Path, prefix: &str) -> io::Result<()> {
     for path in named(dir, prefix, ASIDE)? {
@@ -92,35 +88,10 @@ fn clear_aside(dir: &Path, prefix: &str) -> io::Result<()> {
     Ok(())
 }
 
-fn named(dir: &Path, prefix: &str, ending: &str) -> io::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        if name
-            .to_str()
-            .is_some_and(|name| taken_at(name, prefix, ending).is_some())
-        {
-            found.push(entry.path());
-        }
-    }
-    Ok(found)
-}
-
 fn check_space(limit: u64, used: u64, size: u64) -> io::Result<()> {
     if limit > 0 && used.saturating_add(size) > limit {
         return Err(io::Error::other(format!(
             "the snapshot needs about {size} bytes and {used} are already used, including any snapshots that are kept from before a restore (see delete_earlier_timelines); local_max_space allows {limit}"
-        )));
-    }
-    Ok(())
-}
-
-/// On the disk of the data directory: a snapshot must not take the room that the node itself needs.
-pub(super) fn check_room(room: u64, size: u64) -> io::Result<()> {
-    if size > room {
-        return Err(io::Error::other(format!(
-            "the snapshot needs about {size} bytes, but the data directory's disk has only {room} free above its reserve (`disk_reserve`)"
         )));
     }
     Ok(())

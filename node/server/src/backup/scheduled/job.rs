@@ -21,11 +21,14 @@ use super::{
     files::{ContentCache, PruneError, ScheduleFiles, directory_of},
     folder,
     history::{History, history, was_set_back},
-    retention::{ENDING, Retention, taken_at, unused_name},
+    retention::Retention,
     timeline,
 };
 use crate::{
-    backup::save::ScheduleStamp,
+    backup::{
+        names::{ENDING, taken_at, unused_name},
+        save::ScheduleStamp,
+    },
     process::options::cluster_uuid,
     shared::{Running, Shared},
 };

@@ -6,12 +6,12 @@
 //! - A failed snapshot is retried sooner than the schedule says. If only its retention failed, only that is retried.
 //! - Each attempt is a task of its own. They take turns only while they hold a checkpoint.
 
-pub(super) mod bucket;
+mod bucket;
 mod files;
-pub(super) mod folder;
+mod folder;
 mod history;
 mod job;
-pub(super) mod retention;
+mod retention;
 
 use std::{
     collections::HashMap,
@@ -33,8 +33,8 @@ use tokio::{
 use self::{
     files::ContentCache,
     job::{Job, Work},
-    retention::unused_name,
 };
+use super::names::unused_name;
 use crate::shared::{Running, Shared};
 
 const POLL: Duration = Duration::from_secs(1);

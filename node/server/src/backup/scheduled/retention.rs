@@ -7,10 +7,6 @@
 
 use strongroom_backup::snapshot::archive::Meta;
 
-pub(crate) const ENDING: &str = ".snap";
-/// Of the time in a name, which is in nanoseconds.
-const TIME_DIGITS: usize = 19;
-
 /// A file that is named like the schedule's snapshots.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotFile {
@@ -142,24 +138,6 @@ impl SnapshotFile {
             Content::Foreign | Content::Unreadable(_) => None,
         }
     }
-}
-
-/// The time in a snapshot's name, in nanoseconds. `None` if the name does not have this prefix and ending.
-pub(crate) fn taken_at(name: &str, prefix: &str, ending: &str) -> Option<u64> {
-    let digits = name
-        .strip_prefix(prefix)?
-        .strip_prefix('-')?
-        .strip_suffix(ending)?;
-    digits
-        .bytes()
-        .all(|byte| byte.is_ascii_digit())
-        .then(|| digits.parse().ok())?
-}
-
-/// The name for a snapshot at `now_ms`. After a clock was set back, that of the exact time can exist already.
-pub(super) fn unused_name(prefix: &str, now_ms: u64, is_used: impl Fn(&str) -> bool) -> String {
-    let mut names = (now_ms..u64::MAX).map(|ms| format!("{prefix}-{ms}000000{ENDING}"));
-    names.find(|name| !is_used(name)).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -1,0 +1,49 @@
+//! The file names of scheduled snapshots.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+pub(super) const ENDING: &str = ".snap";
+
+/// Of the time in a name, which is in nanoseconds.
+const TIME_DIGITS: usize = 19;
+
+/// The time in a snapshot's name, in nanoseconds. `None` if the name does not have this prefix and ending.
+pub(super) fn taken_at(name: &str, prefix: &str, ending: &str) -> Option<u64> {
+    let digits = name
+        .strip_prefix(prefix)?
+        .strip_prefix('-')?
+        .strip_suffix(ending)?;
+    digits
+        .bytes()
+        .all(|byte| byte.is_ascii_digit())
+        .then(|| digits.parse().ok())?
+}
+
+/// The name for a snapshot at `now_ms`. After a clock was set back, that of the exact time can exist already.
+pub(super) fn unused_name(prefix: &str, now_ms: u64, is_used: impl Fn(&str) -> bool) -> String {
+    let mut names = (now_ms..u64::MAX).map(|ms| format!("{prefix}-{ms}000000{ENDING}"));
+    names.find(|name| !is_used(name)).unwrap_or_default()
+}
+
+/// The files in `dir` that are named like the snapshots with this prefix.
+pub(super) fn listed(dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
+    named(dir, prefix, ENDING)
+}
+
+pub(super) fn named(dir: &Path, prefix: &str, ending: &str) -> io::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        if name
+            .to_str()
+            .is_some_and(|name| taken_at(name, prefix, ending).is_some())
+        {
+            found.push(entry.path());
+        }
+    }
+    Ok(found)
+}

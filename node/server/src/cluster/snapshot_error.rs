@@ -1,0 +1,33 @@
+//! The errors of a restore, as its client gets them.
+
+use std::io;
+
+use strongroom_backup::snapshot::archive::ArchiveError;
+use strongroom_base::errors::chain;
+use strongroom_core::ports::SnapshotError;
+
+pub(crate) fn unavailable(why: String) -> SnapshotError {
+    SnapshotError::Unavailable(why)
+}
+
+pub(crate) fn bad(why: impl Into<String>) -> SnapshotError {
+    SnapshotError::BadSnapshot(why.into())
+}
+
+pub(crate) fn lost() -> SnapshotError {
+    unavailable("leadership changed during the restore; nothing was changed, try again".to_owned())
+}
+
+pub(crate) fn archive_error(error: ArchiveError) -> SnapshotError {
+    if let ArchiveError::Caller(error) = error {
+        return spool_error(error);
+    }
+    tracing::info!(error = %chain(&error), "rejected a snapshot file");
+    bad(error.to_string())
+}
+
+pub(crate) fn spool_error(error: io::Error) -> SnapshotError {
+    unavailable(format!(
+        "storing the snapshot in the data directory for verification failed: {error}"
+    ))
+}
