@@ -11,6 +11,7 @@
 
 mod backup;
 mod cluster;
+mod handles;
 mod keys;
 mod lifecycle;
 mod log_hold;
@@ -22,6 +23,7 @@ mod replication;
 mod restore;
 mod rotation;
 mod run;
+mod running;
 mod shared;
 mod stop;
 mod tasks;

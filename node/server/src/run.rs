@@ -20,7 +20,7 @@ use strongroom_seal::hsm::Hsm;
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
-    sync::{Notify, mpsc, watch},
+    sync::{mpsc, watch},
     task::JoinSet,
 };
 use tokio_util::sync::CancellationToken;
@@ -116,7 +116,7 @@ async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Res
         leaving: AtomicBool::new(false),
         stop: stop.clone(),
         started: Instant::now(),
-        changed: Notify::new(),
+        changed: Arc::default(),
         limits: limits(&config),
     });
     port::held_requests();

@@ -1,70 +1,40 @@
-//! The phases of a node, and the state that its tasks share.
+//! The phases of a node, and the state that its listeners share with its lifecycle.
 
 use std::{
-    panic::AssertUnwindSafe,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::AtomicBool},
     time::{Duration, Instant},
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use futures_util::FutureExt as _;
 use strongroom_config::{Config, Seal, Seals};
 use strongroom_core::{
     Limits,
-    core::Core,
-    ports::{
-        InitError, InitRequest, InitResult, JoinError, JoinRequest, SnapshotError, Stream,
-        UnsealTrial,
-    },
+    ports::{InitError, InitRequest, InitResult, JoinError, JoinRequest, SnapshotError, Stream},
     restore::{RestoreOptions, SnapshotReport},
-    usage::{Census, Usage},
 };
-use strongroom_raft::{Raft, State};
 use strongroom_seal::{
     config::SealConfig,
     hsm::{Health, Hsm},
 };
-use tokio::sync::{Mutex, Notify, RwLock, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
 use crate::{
-    backup::{continuous::Flush, retained::Retained},
     cluster::{
         candidate::Candidate,
-        gate::JoinGate,
         snapshot_error::unavailable,
         staging::{Id, Restorer},
     },
-    keys::{Keys, attempt::Unsealing, bundle::SealBundle},
-    log_hold::LogHold,
-    net::{cluster_tls::NodeIdentity, forward::Forwarder},
-    replication::links::Links,
+    handles::Host,
+    keys::attempt::Unsealing,
     restore::{
         changed,
+        key_proof::Prover,
         upload::{self, Received},
     },
-    rotation::key_report::BriefSurveys,
-    tasks::{readiness::Readiness, seal_failover::Failover},
+    running::Running,
 };
-
-/// A core, the keys that it works by, and the data it belongs to.
-pub(crate) struct Served {
-    /// See [`State::restores`].
-    pub(crate) restores: u64,
-    pub(crate) core: Arc<Core>,
-    pub(crate) keys: Arc<Keys>,
-}
-
-impl Served {
-    /// Whether `state` holds the data it was made for.
-    pub(crate) fn is_on(&self, state: &State) -> bool {
-        state.restores() == self.restores
-    }
-}
 
 /// For `seal-status`, and for who would have it join again.
 pub(crate) const REMOVED: &str =
@@ -107,111 +77,6 @@ pub(crate) enum Phase {
     Unsealed(Arc<Running>),
     /// The cluster has removed this node.
     Removed { config: SealConfig },
-}
-
-/// Everything that exists only while unsealed.
-pub(crate) struct Running {
-    pub(crate) raft: Raft,
-    pub(crate) raft_id: u64,
-    pub(crate) cluster_id: [u8; 16],
-    pub(crate) cluster_name: String,
-    /// The keys in use, wrapped.
-    pub(crate) bundle: ArcSwap<SealBundle>,
-    /// By what this node and the others know one another.
-    pub(crate) identity: Arc<NodeIdentity>,
-    /// Held by who has the HSM look at keys, or replaces them.
-    pub(crate) keys_turn: Mutex<()>,
-    /// Somebody waits for a new seal key, and what that waits for.
-    pub(crate) seal_key_wanted: Notify,
-    pub(crate) seal_key_trouble: ArcSwapOption<String>,
-    /// Asks the members which seal keys they are configured for.
-    pub(crate) key_surveys: BriefSurveys,
-    /// The scheduled snapshots on this node's disks.
-    pub(crate) retained: Retained,
-    pub(crate) backup_flush: Flush,
-    /// The last measurement of the continuous backup; on the leader only.
-    pub(crate) backup_health: ArcSwapOption<strongroom_core::backup::Health>,
-    pub(crate) log_hold: LogHold,
-    /// What the leader knows of its replication peers.
-    pub(crate) links: Links,
-    /// There are newer keys than those in use, and they do not open: reads are better answered by others.
-    pub(crate) keys_are_old: AtomicBool,
-    pub(crate) seal_failover: Failover,
-    pub(crate) forwarder: Arc<Forwarder>,
-    pub(crate) gate: JoinGate,
-    /// Held for reading while a node is admitted, and for writing while the feature level is raised or a restore is committed.
-    pub(crate) admissions: RwLock<()>,
-    pub(crate) readiness: Readiness,
-    /// Set while this node's state holds data that its keys open.
-    pub(crate) core: ArcSwapOption<Served>,
-    /// The data have just been replaced by a restore: there will be another core in a moment.
-    pub(crate) between: AtomicBool,
-    /// Why the keys of restored data do not open.
-    pub(crate) trouble: ArcSwapOption<String>,
-    /// What came of the last trial to open the keys again.
-    pub(crate) unseal_trial: ArcSwapOption<UnsealTrial>,
-    /// The last count of leases and tokens; on the leader only.
-    pub(crate) usage: ArcSwapOption<Usage>,
-    /// The last collection of usage gauges; on the leader only.
-    pub(crate) census: ArcSwapOption<Census>,
-    /// The task that this node cannot do without and that has panicked.
-    pub(crate) died: watch::Sender<Option<&'static str>>,
-    /// Cancelled to seal this node until its next start.
-    pub(crate) seal: CancellationToken,
-    /// One permit for each snapshot that may be taken at the same time.
-    pub(crate) saves: Arc<Semaphore>,
-}
-
-impl Running {
-    /// Runs `task` until `stop`; its panic ends the node ([`Running::task_died`]).
-    pub(crate) fn spawn_critical(
-        self: &Arc<Self>,
-        name: &'static str,
-        stop: &CancellationToken,
-        task: impl Future<Output = ()> + Send + 'static,
-    ) {
-        let (running, stop) = (Arc::clone(self), stop.clone());
-        tokio::spawn(async move {
-            let guarded = AssertUnwindSafe(task).catch_unwind();
-            // The panic's own text went to standard error.
-            if let Some(Err(_panic)) = stop.run_until_cancelled(guarded).await {
-                running.died.send_replace(Some(name));
-            }
-        });
-    }
-
-    /// Resolves when a task that this node cannot do without has panicked, with its name.
-    pub(crate) async fn task_died(&self) -> &'static str {
-        let mut died = self.died.subscribe();
-        loop {
-            if let Some(name) = *died.borrow_and_update() {
-                return name;
-            }
-            if died.changed().await.is_err() {
-                // The sender is in `self`.
-                std::future::pending().await
-            }
-        }
-    }
-
-    /// What the API works on; `None` while there is nothing that fits the data.
-    pub(crate) fn core(&self) -> Option<Arc<Core>> {
-        let served = self.served()?;
-        Some(Arc::clone(&served.core))
-    }
-
-    /// The same with the keys that it works by.
-    pub(crate) fn served(&self) -> Option<Arc<Served>> {
-        let served = self.core.load_full()?;
-        served.is_on(&self.raft.state()).then_some(served)
-    }
-
-    /// Whether [`Running::core`] will be there again in a moment.
-    fn is_between(&self) -> bool {
-        self.between.load(Ordering::Acquire)
-            // A restore has replaced the state, and the core has not been rebuilt yet.
-            || self.core.load().is_some()
-    }
 }
 
 /// A client's request that the lifecycle carries out.
@@ -258,7 +123,7 @@ pub(crate) struct Shared {
     /// See [`HELD_AT_START`].
     pub(crate) started: Instant,
     /// Notified when there may be a core that was not there before.
-    pub(crate) changed: Notify,
+    pub(crate) changed: Arc<Notify>,
     /// What all listeners together may have in flight.
     pub(crate) limits: Limits,
 }
@@ -277,6 +142,24 @@ impl Shared {
             | Phase::Joining { .. }
             | Phase::Sealed { .. }
             | Phase::Removed { .. } => None,
+        }
+    }
+
+    /// The part that features use.
+    pub(crate) fn host(&self) -> Host {
+        Host {
+            config: Arc::clone(&self.config),
+            seals: self.seals.clone(),
+            hsm: self.hsm.clone(),
+        }
+    }
+
+    /// For a snapshot that is to become a new cluster.
+    pub(crate) fn prover(&self) -> Prover {
+        Prover {
+            host: Arc::new(self.host()),
+            restorer: Arc::clone(&self.restorer),
+            is_unsealed: self.running().is_some(),
         }
     }
 
@@ -326,7 +209,8 @@ impl Shared {
                 | Health::Stuck => false,
             },
             Phase::Unsealed(running) => {
-                running.is_between() || (age < HELD_AT_START && running.trouble.load().is_none())
+                running.serving.is_between()
+                    || (age < HELD_AT_START && running.serving.trouble.load().is_none())
             }
             Phase::Uninitialized { .. } | Phase::Joining { .. } | Phase::Removed { .. } => false,
         }
@@ -338,14 +222,9 @@ impl Shared {
         let is_pending = match &**self.phase.load() {
             Phase::Starting | Phase::Uninitialized { .. } | Phase::Removed { .. } => false,
             Phase::Joining { config, .. } | Phase::Sealed { config, .. } => moves(config),
-            Phase::Unsealed(running) => moves(&running.bundle.load().config),
+            Phase::Unsealed(running) => moves(&running.key_store.bundle.load().config),
         };
         is_pending.then(|| self.hsm.may_move())
-    }
-
-    /// Of the first seal, as clients know it.
-    pub(crate) fn seal_kind(&self) -> &'static str {
-        self.seals.borrow().first.seal.kind()
     }
 
     /// How the seal is that this node needs.
@@ -355,13 +234,13 @@ impl Shared {
             Phase::Joining { config, .. }
             | Phase::Sealed { config, .. }
             | Phase::Removed { config } => self.hsm.health_for(Some(config)),
-            Phase::Unsealed(running) => self.hsm.health_for(Some(&running.bundle.load().config)),
+            Phase::Unsealed(running) => running.key_store.seal_health(),
         }
     }
 
     /// Why the seal key of this unsealed node has failed its proof; `None`: it has not.
     pub(crate) fn failed_proof(&self) -> Option<String> {
-        self.hsm.failed_proof(&self.running()?.bundle.load().config)
+        self.running()?.key_store.failed_proof()
     }
 
     /// Sentences for `seal-status`: what keeps the node from serving, and how the HSM is.
@@ -378,7 +257,7 @@ impl Shared {
             Phase::Uninitialized { why: None } | Phase::Unsealed(_) => {}
         }
         if let Phase::Unsealed(running) = phase
-            && let Some(why) = running.trouble.load_full()
+            && let Some(why) = running.serving.trouble.load_full()
         {
             warnings.push(why.to_string());
         }
@@ -388,7 +267,7 @@ impl Shared {
             warnings.extend(core.storage().barrier().status().warning);
         }
         if let Phase::Unsealed(running) = phase {
-            let bundle = running.bundle.load();
+            let bundle = running.key_store.bundle.load();
             let away = self.hsm.seals_away(&bundle.config).into_iter();
             warnings.extend(away.map(|name| format!("the seal `{name}` is unavailable: new data is not wrapped with it, and keys cannot be \
                 rotated")));
@@ -457,7 +336,7 @@ pub(crate) async fn create_cluster(
         creates_cluster: true,
         ..options
     };
-    match Box::pin(upload::receive(shared, upload, options)).await? {
+    match Box::pin(upload::receive(&shared.prover(), upload, options)).await? {
         Received::Ready(candidate) => order(shared, candidate, turn.id, options).await,
         Received::Locked(base) => {
             // A verification makes the node ask for the unseal keys.

@@ -8,10 +8,7 @@ use std::{
 use strongroom_base::errors::chain;
 use strongroom_raft::{Next, Raft};
 
-use crate::{
-    cluster::leave,
-    shared::{Running, Shared},
-};
+use crate::{cluster::leave, running::Running, shared::Shared};
 
 /// Closing the stores takes longer only on a disk that hangs.
 const CLOSE: Duration = Duration::from_secs(20);
@@ -45,7 +42,7 @@ pub(crate) async fn seal(shared: &Shared, running: &Running) {
 
 /// Ends Raft and closes its stores.
 pub(crate) async fn shut_down(running: &Running) {
-    running.core.store(None);
+    running.serving.current.store(None);
     let closing = tokio::time::timeout(CLOSE, running.raft.shutdown());
     if closing.await.is_err() {
         tracing::error!("storage did not close in time; the next start replays its log");

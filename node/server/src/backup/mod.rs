@@ -6,3 +6,4 @@ pub(crate) mod retained;
 pub(crate) mod save;
 pub(crate) mod scheduled;
 mod spool;
+pub(crate) mod state;

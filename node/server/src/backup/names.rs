@@ -8,7 +8,7 @@ use std::{
 pub(super) const ENDING: &str = ".snap";
 
 /// Of the time in a name, which is in nanoseconds.
-const TIME_DIGITS: usize = 19;
+pub(super) const TIME_DIGITS: usize = 19;
 
 /// The time in a snapshot's name, in nanoseconds. `None` if the name does not have this prefix and ending.
 pub(super) fn taken_at(name: &str, prefix: &str, ending: &str) -> Option<u64> {
@@ -46,4 +46,33 @@ pub(super) fn named(dir: &Path, prefix: &str, ending: &str) -> io::Result<Vec<Pa
         }
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_must_match_exactly() {
+        for (name, want) in [
+            ("auto-17.snap", Some(17)),
+            ("auto-.snap", None),
+            ("auto-1.snap.part", None),
+            ("auto-1", None),
+            ("auto-x1.snap", None),
+            ("auto-+1.snap", None),
+            ("auto-1-17.snap", None),
+            ("auto-daily-1.snap", None),
+            ("automatic-1.snap", None),
+            ("other-1.snap", None),
+        ] {
+            assert_eq!(taken_at(name, "auto", ENDING), want, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_new_snapshot_replaces_no_file() {
+        let name = unused_name("a", 7, |name| name == "a-7000000.snap");
+        assert_eq!(name, "a-8000000.snap");
+    }
 }

@@ -29,10 +29,8 @@ use tokio::{
     sync::{OwnedSemaphorePermit, mpsc},
 };
 
-use crate::{
-    process::options::cluster_uuid,
-    shared::{Running, Shared},
-};
+use super::state::Snapshots;
+use crate::process::options::cluster_uuid;
 
 /// Snapshots that are taken at the same time: each holds files that the state would give back.
 pub(crate) const AT_ONCE: usize = 2;
@@ -62,24 +60,24 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     /// Takes one of this node's state as it is now.
-    pub(crate) async fn take(shared: &Shared, running: &Running) -> Result<Self, SnapshotError> {
+    pub(crate) async fn take(snapshots: &Snapshots) -> Result<Self, SnapshotError> {
         let unavailable = |why: String| SnapshotError::Unavailable(why);
-        let slot = Arc::clone(&running.saves)
+        let slot = Arc::clone(&snapshots.slots)
             .try_acquire_owned()
             .map_err(|_| unavailable("too many snapshots are being taken; try again".to_owned()))?;
-        let bundle = running.bundle.load_full();
-        let hsm = shared.hsm.bound_to(&bundle.config);
+        let bundle = snapshots.key_store.bundle.load_full();
+        let hsm = snapshots.host.hsm.bound_to(&bundle.config);
         let probe = hsm.wrap_core_by_any(SUMS_PATH, b"probe").await;
         let probe = probe.map_err(|error| unavailable(chain(&error)))?;
         let seal_key = strongroom_seal::wrap::wrapped_by(&probe)
             .ok_or_else(|| unavailable("the seal returned a malformed value".to_owned()))?;
-        let state = running.raft.state();
+        let state = snapshots.cluster.raft.state();
         let facts = Own {
             software: VERSION.to_owned(),
             created: clock::rfc3339(clock::now_ms()),
-            cluster_id: cluster_uuid(&running.cluster_id),
-            cluster_name: running.cluster_name.clone(),
-            seal_type: shared.seal_kind().to_owned(),
+            cluster_id: cluster_uuid(&snapshots.cluster.id),
+            cluster_name: snapshots.cluster.name.clone(),
+            seal_type: snapshots.host.seal_kind().to_owned(),
             ..Own::default()
         };
         let taken = tokio::task::spawn_blocking(move || {
@@ -92,7 +90,7 @@ impl Snapshot {
             .await
             .map_err(|error| unavailable(error.to_string()))?
             .map_err(unavailable)?;
-        if running.raft.state().restores() != bundle.restores {
+        if snapshots.cluster.raft.state().restores() != bundle.restores {
             return Err(unavailable(
                 "a restore is replacing the data; try again".to_owned(),
             ));

@@ -9,21 +9,22 @@ use std::{
 use strongroom_base::{clock, errors::chain};
 use tokio::runtime::Handle;
 
-use super::save::{ScheduleStamp, Snapshot};
-use crate::shared::{Running, Shared};
+use super::{
+    save::{ScheduleStamp, Snapshot},
+    state::Snapshots,
+};
 
 /// A snapshot in an unnamed file, its log index, and a time that none of its changes is later than.
 pub(super) async fn spool(
-    shared: &Shared,
-    running: &Running,
+    snapshots: &Snapshots,
     stamp: Option<ScheduleStamp>,
 ) -> Result<(File, u64, u64), String> {
-    let snapshot = Snapshot::take(shared, running)
+    let snapshot = Snapshot::take(snapshots)
         .await
         .map_err(|error| chain(&error))?
         .stamped(stamp);
     let (index, taken_ms) = (snapshot.meta().index, clock::now_ms());
-    let storage = &shared.config.storage;
+    let storage = &snapshots.host.config.storage;
     let (data, reserve, runtime) = (
         storage.path.clone(),
         storage.disk_reserve,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::errors::chain;
 use strongroom_core::request_id::RequestId;
-use strongroom_raft::{Command, Expect, Op};
+use strongroom_raft::{Command, Expect, Op, Raft};
 use strongroom_seal::{
     barrier::core_key,
     config::{SealConfig, SealKey},
@@ -19,7 +19,6 @@ use super::{
     bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT, SealBundle},
     wire,
 };
-use crate::shared::Running;
 
 /// For one step through the log.
 pub(crate) const STEP: Duration = Duration::from_secs(30);
@@ -42,8 +41,8 @@ pub(crate) struct Change {
 }
 
 impl Rows {
-    pub(crate) fn read(running: &Running) -> Result<Self, String> {
-        let state = running.raft.state();
+    pub(crate) fn read(raft: &Raft) -> Result<Self, String> {
+        let state = raft.state();
         let restores = state.restores();
         let mut found = HashMap::new();
         for name in [SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY, KEYRING] {
@@ -80,18 +79,13 @@ impl Rows {
         ))
     }
 
-    pub(crate) async fn put_config(
-        &self,
-        running: &Running,
-        config: &SealConfig,
-    ) -> Result<(), String> {
+    pub(crate) async fn put_config(&self, raft: &Raft, config: &SealConfig) -> Result<(), String> {
         let change = Change {
             checks: vec![SEAL_CONFIG],
             puts: vec![(SEAL_CONFIG, config.to_json().map_err(failed)?)],
             deletes: Vec::new(),
         };
-        self.commit(running, change, &RequestId::random(), STEP)
-            .await
+        self.commit(raft, change, &RequestId::random(), STEP).await
     }
 
     /// The operations of `change`.
@@ -117,7 +111,7 @@ impl Rows {
 
     pub(crate) async fn commit(
         &self,
-        running: &Running,
+        raft: &Raft,
         change: Change,
         id: &RequestId,
         patience: Duration,
@@ -129,8 +123,7 @@ impl Rows {
             ops: self.ops(change),
             ..Command::default()
         };
-        let applied = running
-            .raft
+        let applied = raft
             .propose_maintenance(command, Instant::now() + patience)
             .await;
         let applied = applied.map_err(|error| failed(wire::propose_error(error)))?;

@@ -85,7 +85,7 @@ pub(crate) async fn check_snapshot(
     if has_waited && options.verify_only {
         shared.set_phase(Phase::Uninitialized { why: None });
     }
-    checks::on_empty_node(shared, candidate, options).await
+    checks::on_empty_node(&shared.prover(), candidate, options).await
 }
 
 /// Makes a new cluster of a snapshot, as an init makes one of nothing: cut off at any point, it can be done again.

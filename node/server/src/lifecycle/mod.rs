@@ -14,6 +14,7 @@
 //! - Before unseal no connection to a peer is made or accepted.
 
 pub(crate) mod create;
+mod critical;
 pub(crate) mod development;
 pub(crate) mod joining;
 mod recovery;
@@ -349,8 +350,8 @@ async fn run(
     // Its tasks end with it, whatever becomes of the node.
     let life = stop.child_token();
     let _ended = life.clone().drop_guard();
-    let running = match start(shared, &identity, &bundle, keyring, stores, &life).await {
-        Ok(running) => running,
+    let (running, tasks) = match start(shared, &identity, &bundle, keyring, stores, &life).await {
+        Ok(started) => started,
         Err(StartError::Fatal(error)) => return Err(error),
         Err(StartError::Stopped) => return Ok(Stage::Stopped),
         Err(StartError::Again { why, stores }) => {
@@ -380,15 +381,15 @@ async fn run(
         () = stop.cancelled() => Ok(Stage::Stopped),
         () = refuse(orders) => Ok(Stage::Stopped),
         why = running.raft.fatal() => Err(FatalError::Storage(why)),
-        why = feature_level::follow(&shared.config.storage.path, &identity, &running) => Err(FatalError::FeatureLevel(why)),
-        name = running.task_died() => Err(FatalError::Task(name)),
+        why = feature_level::follow(&shared.config.storage.path, &identity,&running.key_store, &running.serving) => Err(FatalError::FeatureLevel(why)),
+        name = tasks.died() => Err(FatalError::Task(name)),
         why = running.raft.removed() => {
             shut_down(&running).await;
             Ok(Stage::Removed { bundle: Box::new(bundle), why })
         }
         () = running.seal.cancelled() => {
             // The newest that this node has opened.
-            let bundle = SealBundle::clone(&running.bundle.load());
+            let bundle = SealBundle::clone(&running.key_store.bundle.load());
             let can_be_opened = shared.hsm.lock(&bundle.config);
             // Whoever has asked for it is answered now: nothing is served any more.
             set_failed(shared, &bundle, if can_be_opened { WAITS } else { SEALED });

@@ -10,9 +10,10 @@ use super::{
     stage::{FatalError, StartError},
 };
 use crate::{
+    handles::{Host, Serving},
     keys::bundle::SealBundle,
     port::unseal::audit_start,
-    shared::{Running, Shared},
+    shared::Shared,
 };
 
 /// Gives `stores` back once Raft may start on them. Until then the node is sealed, and `seal-status` says why.
@@ -41,12 +42,12 @@ pub(super) async fn recover(
 }
 
 /// Writes a recovery to the audit log, also one from before a crash.
-pub(super) async fn audit(shared: Arc<Shared>, running: Arc<Running>) {
-    let applied = applied_peers_file(&shared.config.storage.path);
+pub(super) async fn audit(host: Arc<Host>, serving: Arc<Serving>) {
+    let applied = applied_peers_file(&host.config.storage.path);
     if !applied.exists() {
         return;
     }
-    audit_start(running, "sys/storage/raft/recover").await;
+    audit_start(serving, "sys/storage/raft/recover").await;
     if let Err(error) = tokio::fs::remove_file(applied).await {
         tracing::warn!(%error, "the recovery will be audited again at the next start");
     }

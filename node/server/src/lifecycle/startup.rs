@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use arc_swap::{ArcSwap, ArcSwapOption};
+use arc_swap::ArcSwap;
 use strongroom_base::errors::chain;
 use strongroom_config::Config;
 use strongroom_core::Service;
@@ -17,19 +17,20 @@ use strongroom_raft::{Identity, PeerInfo, Raft, Stores, Transport};
 use strongroom_seal::keyring::Keyring;
 use tokio::{
     net::TcpListener,
-    sync::{Mutex, Notify, RwLock, Semaphore, mpsc, watch},
+    sync::{Mutex, RwLock, mpsc, watch},
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    critical::CriticalTasks,
     recovery::{self, recover},
     stage::{FatalError, StartError},
 };
 use crate::{
-    backup::{continuous, retained::Retained, save, scheduled},
-    cluster::{gate::JoinGate, open_stores},
+    backup::{continuous, scheduled},
+    cluster::open_stores,
+    handles::{Cluster, Host, KeyStore},
     keys::bundle::SealBundle,
-    log_hold::LogHold,
     net::{
         cluster_tls::{self, ClusterTls},
         forward::{self, Forwarder},
@@ -40,14 +41,16 @@ use crate::{
         jittered,
         options::{cluster_identity, forwarded_settings, peer_info, raft_options},
     },
-    replication::{self, links::Links},
-    restore,
-    rotation::{self, cluster_ca, key_report::BriefSurveys, seal_key},
-    shared::{Running, Shared},
+    replication, restore,
+    rotation::{self, cluster_ca, seal_key},
+    running::Running,
+    shared::Shared,
     tasks::{
         audit_failover, autopilot, feature_level, measure,
         readiness::{self, Readiness},
-        seal_failover, serving, sweep, unseal_trial,
+        seal_failover,
+        serving::{self, Keeper},
+        sweep, unseal_trial,
     },
 };
 
@@ -77,14 +80,14 @@ async fn cluster_port(
     Ok((listeners, tls))
 }
 
-pub(crate) async fn start(
+pub(super) async fn start(
     shared: &Arc<Shared>,
     identity: &Identity,
     bundle: &SealBundle,
     keyring: Keyring,
     stores: Option<Stores>,
     stop: &CancellationToken,
-) -> Result<Arc<Running>, StartError> {
+) -> Result<(Arc<Running>, CriticalTasks), StartError> {
     let config = &shared.config;
     let (listeners, tls) = match cluster_port(config, identity, &keyring).await {
         Ok(port) => port,
@@ -120,88 +123,127 @@ pub(crate) async fn start(
     raft.set_recorded_level(recorded);
     raft.set_scrub_options(config.storage.scrub);
 
-    let cluster = cluster_identity(config, &identity.cluster_id);
-    let running = Arc::new(Running {
+    let host = Arc::new(shared.host());
+    let cluster = Cluster {
         raft: raft.clone(),
         raft_id: identity.raft_id,
-        cluster_id: identity.cluster_id,
-        cluster_name: cluster.name,
+        id: identity.cluster_id,
+        name: cluster_identity(config, &identity.cluster_id).name,
+        forwarder: Arc::new(Forwarder::new(raft.clone())),
+        admissions: RwLock::default(),
+    };
+    let key_store = KeyStore {
+        raft,
+        hsm: shared.hsm.clone(),
         bundle: ArcSwap::from_pointee(bundle.clone()),
         identity: tls.identity,
-        keys_turn: Mutex::default(),
-        seal_key_wanted: Notify::new(),
-        seal_key_trouble: ArcSwapOption::empty(),
-        key_surveys: BriefSurveys::default(),
-        retained: Retained::default(),
-        backup_flush: continuous::Flush::default(),
-        backup_health: ArcSwapOption::empty(),
-        log_hold: LogHold::default(),
-        links: Links::default(),
-        keys_are_old: AtomicBool::new(false),
-        seal_failover: seal_failover::Failover::new(),
-        forwarder: Arc::new(Forwarder::new(raft.clone())),
-        gate: JoinGate::default(),
-        admissions: RwLock::default(),
-        readiness: Readiness::new(shared.has_joined.load(Ordering::Relaxed)),
-        core: ArcSwapOption::empty(),
-        between: AtomicBool::new(false),
-        trouble: ArcSwapOption::empty(),
-        unseal_trial: ArcSwapOption::empty(),
-        usage: ArcSwapOption::empty(),
-        census: ArcSwapOption::empty(),
-        died: watch::Sender::default(),
-        seal: CancellationToken::new(),
-        saves: Arc::new(Semaphore::new(save::AT_ONCE)),
-    });
+        turn: Mutex::default(),
+        are_old: AtomicBool::new(false),
+    };
+    let readiness = Readiness::new(shared.has_joined.load(Ordering::Relaxed));
+    let running = Arc::new(Running::new(
+        &host,
+        cluster,
+        key_store,
+        &shared.restorer,
+        readiness,
+    ));
     let node = Arc::new(NodePort(Arc::clone(shared)));
     let service = Service::for_followers(node, forwarded_settings(config, &shared.limits));
     let calls = member_calls::handler(Arc::clone(shared));
     tokio::spawn(forwarded::serve(incoming, service, calls));
-    let serve = serving::keep(Arc::clone(shared), Arc::clone(&running), keyring);
-    running.spawn_critical("serving", stop, serve);
-    let tidy = restore::tidy(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("restore cleanup", stop, tidy);
-    running.spawn_critical("expiration sweep", stop, sweep::sweep(Arc::clone(&running)));
-    let snapshots = scheduled::run(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("scheduled snapshots", stop, snapshots);
-    let backups = continuous::run(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("continuous backup", stop, backups);
-    let replicate = replication::run(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("DR replication", stop, replicate);
-    let audit = audit_failover::run(Arc::clone(&running));
-    running.spawn_critical("audit failover", stop, audit);
-    let trials = unseal_trial::run(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("unseal checks", stop, trials);
-    let failover = seal_failover::run(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("seal failover", stop, failover);
-    running.spawn_critical(
-        "seal recovery",
-        stop,
-        unseal_trial::mend(Arc::clone(shared)),
+    let tasks = CriticalTasks::new(stop.clone());
+    spawn_tasks(&tasks, shared, &host, &running, bundle, keyring);
+    Ok((running, tasks))
+}
+
+/// Starts each task with the handles that it uses.
+fn spawn_tasks(
+    tasks: &CriticalTasks,
+    shared: &Shared,
+    host: &Arc<Host>,
+    running: &Running,
+    bundle: &SealBundle,
+    keyring: Keyring,
+) {
+    let host = || Arc::clone(host);
+    let cluster = || Arc::clone(&running.cluster);
+    let key_store = || Arc::clone(&running.key_store);
+    let serving = || Arc::clone(&running.serving);
+    let keeper = Keeper {
+        host: host(),
+        cluster: cluster(),
+        key_store: key_store(),
+        serving: serving(),
+        restorer: Arc::clone(&shared.restorer),
+        changed: Arc::clone(&shared.changed),
+        seal_key_wanted: Arc::clone(&running.seal_key.wanted),
+    };
+    tasks.spawn("serving", serving::keep(keeper, keyring));
+    tasks.spawn(
+        "restore cleanup",
+        restore::tidy(running.raft.clone(), Arc::clone(&shared.restorer)),
     );
+    tasks.spawn("expiration sweep", sweep::sweep(serving()));
+    tasks.spawn(
+        "scheduled snapshots",
+        scheduled::run(Arc::clone(&running.snapshots)),
+    );
+    tasks.spawn(
+        "continuous backup",
+        continuous::run(Arc::clone(&running.backup)),
+    );
+    tasks.spawn(
+        "DR replication",
+        replication::run(Arc::clone(&running.replication)),
+    );
+    tasks.spawn("audit failover", audit_failover::run(cluster(), serving()));
+    tasks.spawn(
+        "unseal checks",
+        unseal_trial::run(
+            host(),
+            key_store(),
+            serving(),
+            Arc::clone(&running.unseal_trial),
+        ),
+    );
+    tasks.spawn(
+        "seal failover",
+        seal_failover::run(cluster(), key_store(), Arc::clone(&running.seal_failover)),
+    );
+    tasks.spawn("seal recovery", unseal_trial::mend(shared.hsm.clone()));
     if shared.hsm.has_break_glass_key(&bundle.config) {
-        let audit = unseal::audit_start(Arc::clone(&running), "sys/unseal/break-glass");
-        running.spawn_critical("auditing break-glass", stop, audit);
+        let audit = unseal::audit_start(serving(), "sys/unseal/break-glass");
+        tasks.spawn("auditing break-glass", audit);
     }
-    let audit = recovery::audit(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("auditing a recovery", stop, audit);
-    let rotate = rotation::run(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("key rotation", stop, rotate);
-    let replace = seal_key::run(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("seal key rotation", stop, replace);
-    let change_ca = cluster_ca::run(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("cluster CA rotation", stop, change_ca);
-    let renew = rotation::renew(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("re-encryption", stop, renew);
-    let follow = autopilot::follow_leadership(Arc::clone(&running));
-    running.spawn_critical("leadership tracking", stop, follow);
-    let metrics = measure::run(Arc::clone(&running), shared.config.telemetry.clone());
-    running.spawn_critical("metrics", stop, metrics);
-    let settling = Arc::clone(&running);
-    running.spawn_critical("readiness", stop, async move {
-        settling.readiness.settle(&settling.raft).await;
-    });
-    Ok(running)
+    tasks.spawn("auditing a recovery", recovery::audit(host(), serving()));
+    tasks.spawn("key rotation", rotation::run(key_store(), serving()));
+    tasks.spawn(
+        "seal key rotation",
+        seal_key::run(Arc::clone(&running.seal_key)),
+    );
+    tasks.spawn(
+        "cluster CA rotation",
+        cluster_ca::run(cluster(), key_store(), serving()),
+    );
+    tasks.spawn(
+        "re-encryption",
+        rotation::renew(host(), key_store(), serving()),
+    );
+    tasks.spawn(
+        "leadership tracking",
+        autopilot::follow_leadership(cluster(), serving()),
+    );
+    tasks.spawn(
+        "metrics",
+        measure::run(
+            serving(),
+            Arc::clone(&running.counts),
+            shared.config.telemetry.clone(),
+        ),
+    );
+    let (readiness, raft) = (Arc::clone(&running.readiness), running.raft.clone());
+    tasks.spawn("readiness", async move { readiness.settle(&raft).await });
 }
 
 /// Keeps this node's addresses and version on record: a leader of an older version drops what it does not know.

@@ -5,7 +5,7 @@ use std::path::Path;
 use strongroom_core::usage::{Tally, Usage};
 use strongroom_telemetry::{Gauge, Series, started_ms};
 
-use crate::shared::{Running, Shared};
+use crate::{running::Running, shared::Shared};
 
 /// Linux counts processor time in hundredths of a second everywhere this server runs.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -106,7 +106,7 @@ fn cpu_seconds() -> Option<f64> {
 fn node(gauges: &mut Gauges, shared: &Shared) {
     let running = shared.running();
     let serves = running.as_ref().filter(|running| running.core().is_some());
-    let cluster = serves.map_or("", |running| running.cluster_name.as_str());
+    let cluster = serves.map_or("", |running| running.cluster.name.as_str());
     let leads = running
         .as_ref()
         .is_some_and(|running| running.raft.watch().borrow().is_ready_leader);
@@ -140,7 +140,7 @@ fn node(gauges: &mut Gauges, shared: &Shared) {
         "The highest feature level that this node supports",
     );
     if let Some(running) = &running {
-        let old = &running.keys_are_old;
+        let old = &running.key_store.are_old;
         gauges.add(
             "strongroom.keys_are_old",
             &[],
@@ -212,7 +212,7 @@ fn raft(gauges: &mut Gauges, running: &Running) {
     let own = status.members.iter().find(|m| m.raft_id == status.raft_id);
     let own_name = own.map_or("", |member| member.info.name.as_str());
     let labels = [
-        ("cluster", running.cluster_name.as_str()),
+        ("cluster", running.cluster.name.as_str()),
         ("peer_id", own_name),
     ];
     for (name, value, help) in [
@@ -435,12 +435,12 @@ fn leader(gauges: &mut Gauges, running: &Running) {
     if let Some(status) = running.raft.autopilot() {
         autopilot(gauges, &status, running.raft.status().applied);
     }
-    if let Some(counted) = running.usage.load_full() {
+    if let Some(counted) = running.counts.usage.load_full() {
         usage(gauges, &counted);
-        tallies(gauges, &counted.gauges, &running.cluster_name);
+        tallies(gauges, &counted.gauges, &running.cluster.name);
     }
-    if let Some(census) = running.census.load_full() {
-        tallies(gauges, &census.gauges, &running.cluster_name);
+    if let Some(census) = running.counts.census.load_full() {
+        tallies(gauges, &census.gauges, &running.cluster.name);
     }
     if let Some(core) = running.core() {
         let key = core.storage().barrier().status();

@@ -25,15 +25,23 @@ async fn route(shared: &Arc<Shared>, name: &str, body: &[u8]) -> Result<Vec<u8>,
     let running = running.ok_or_else(|| CallError::Failed("it is sealed".to_owned()))?;
     match name {
         key_report::CALL => {
-            member_call::json(body, |query| key_report::local(shared, &running, query)).await
+            member_call::json(body, |query| key_report::local(&running.reporter, query)).await
         }
         key_proof::CALL => {
-            member_call::json(body, |request| key_proof::respond(shared, request)).await
+            member_call::json(body, |request| {
+                key_proof::respond(&running.restores.prover, request)
+            })
+            .await
         }
-        discard::CALL => member_call::json(body, |key| discard::local(shared, &running, key)).await,
-        status::CALL => member_call::json(body, |()| status::local(&running)).await,
+        discard::CALL => {
+            member_call::json(body, |key| discard::local(&running.raft, &shared.hsm, key)).await
+        }
+        status::CALL => member_call::json(body, |()| status::local(&running.replication)).await,
         takeover::CALL => {
-            member_call::json(body, |epoch| takeover::step_aside(shared, &running, epoch)).await
+            member_call::json(body, |epoch| {
+                takeover::step_aside(&running.replication, epoch)
+            })
+            .await
         }
         _ => Err(CallError::Unsupported),
     }

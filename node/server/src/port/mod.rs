@@ -49,7 +49,8 @@ use crate::{
     rotation::{
         self, cluster_ca, feature_level, inventory, key_agreement, key_status, recovery, seal_key,
     },
-    shared::{self, Order, Phase, REMOVED, Running, Shared},
+    running::Running,
+    shared::{self, Order, Phase, REMOVED, Shared},
     stop,
     tasks::autopilot,
 };
@@ -99,7 +100,9 @@ impl Node for NodePort {
         if role.is_ready_leader {
             return Role::Leader;
         }
-        let leader = role.leader.filter(|leader| *leader != running.raft_id);
+        let leader = role
+            .leader
+            .filter(|leader| *leader != running.cluster.raft_id);
         match leader.and_then(|leader| running.raft.api_addr(leader)) {
             // As in Vault, a redirect leaves the path of `api_addr` out.
             Some(url) => Role::Follower {
@@ -144,7 +147,7 @@ impl Node for NodePort {
                 .hsm
                 .awaits_break_glass(config)
                 .or(Some(config.recovery())),
-            Phase::Unsealed(running) => Some(running.bundle.load().config.recovery()),
+            Phase::Unsealed(running) => Some(running.key_store.bundle.load().config.recovery()),
         };
         let running = self.0.running();
         let sealed = self.core().is_none();
@@ -152,7 +155,7 @@ impl Node for NodePort {
         let (progress, nonce) = self.0.unsealing.progress();
         let by_hand = self.0.config.seal.is_opened_by_hand();
         SealStatus {
-            seal_type: self.0.seal_kind().to_owned(),
+            seal_type: self.0.host().seal_kind().to_owned(),
             initialized: recovery.is_some(),
             sealed,
             t: recovery.map_or(0, |recovery| u32::from(recovery.threshold)),
@@ -162,8 +165,8 @@ impl Node for NodePort {
             version: VERSION.to_owned(),
             build_date: BUILD_DATE.to_owned(),
             migration: self.0.is_migrating().is_some(),
-            cluster_name: open.map(|r| r.cluster_name.clone()),
-            cluster_id: open.map(|r| cluster_uuid(&r.cluster_id)),
+            cluster_name: open.map(|r| r.cluster.name.clone()),
+            cluster_id: open.map(|r| cluster_uuid(&r.cluster.id)),
             recovery_seal: !by_hand,
             recovery_seal_type: if by_hand { "" } else { "shamir" }.to_owned(),
             storage_type: "raft".to_owned(),
@@ -235,7 +238,7 @@ impl Node for NodePort {
 
     async fn feature_levels(&self) -> Result<FeatureLevels, ClusterError> {
         let running = self.0.running().ok_or(ClusterError::NotLeader)?;
-        feature_level::status(&running).await
+        feature_level::status(&running.raft).await
     }
 
     async fn raise_feature_level(
@@ -245,13 +248,13 @@ impl Node for NodePort {
     ) -> Result<FeatureLevels, ClusterError> {
         let running = self.0.running().ok_or(ClusterError::NotLeader)?;
         // In a task of its own: a client that disconnects must not end the hold on admissions early.
-        let raise = async move { feature_level::raise(&running, level, deadline).await };
+        let raise = async move { feature_level::raise(&running.cluster, level, deadline).await };
         let raised = tokio::spawn(raise).await;
         raised.map_err(|error| ClusterError::Failed(chain(&error)))?
     }
 
     fn backup_health(&self) -> Option<strongroom_core::backup::Health> {
-        self.0.running()?.backup_health.load().as_deref().copied()
+        self.0.running()?.backup.health.load().as_deref().copied()
     }
 
     fn timeline(&self) -> Option<String> {
@@ -260,7 +263,7 @@ impl Node for NodePort {
 
     fn schedule_timeline(&self) -> Option<String> {
         let running = self.0.running()?;
-        Some(crate::backup::scheduled::timeline(&running))
+        Some(crate::backup::scheduled::timeline(&running.cluster))
     }
 
     fn strict_policies(&self) -> Option<bool> {
@@ -306,7 +309,7 @@ impl Node for NodePort {
         let mut named = status.members.iter().rev();
         let member = named.find(|member| member.info.name == name);
         let member = member.ok_or_else(|| not_sent("there is no such node"))?;
-        let forwarder = &running.forwarder;
+        let forwarder = &running.cluster.forwarder;
         forwarder
             .ask_member(member.raft_id, request, deadline)
             .await
@@ -344,12 +347,12 @@ impl Node for NodePort {
 
     async fn is_recovery_key(&self, shares: &[Zeroizing<Vec<u8>>]) -> Result<bool, StorageError> {
         let running = self.0.running().ok_or(StoreError::Superseded)?;
-        recovery::is_key(&self.0.hsm, &running, shares).await
+        recovery::is_key(&self.0.hsm, &running.key_store, shares).await
     }
 
     async fn sharing(&self) -> Result<Sharing, StorageError> {
         let running = self.0.running().ok_or(StoreError::Superseded)?;
-        recovery::sharing(&running).await
+        recovery::sharing(&running.key_store).await
     }
 
     fn new_shares(&self, sharing: Sharing) -> Result<NewShares, StorageError> {
@@ -366,13 +369,14 @@ impl Node for NodePort {
         sharing: Sharing,
     ) -> Result<StoredBatch, StorageError> {
         let running = self.0.running().ok_or(StoreError::Superseded)?;
-        recovery::rows(&self.0.hsm, &running, key, sharing).await
+        recovery::rows(&self.0.hsm, &running.key_store, key, sharing).await
     }
 
     async fn nodes_with_old_unseal_keys(&self, deadline: Instant) -> Vec<String> {
         match self.0.running() {
             Some(running) if self.0.config.seal.is_opened_by_hand() => {
-                key_status::with_old_unseal_keys(&running, deadline).await
+                key_status::with_old_unseal_keys(&running.key_store, &running.serving, deadline)
+                    .await
             }
             Some(_) | None => Vec::new(),
         }
@@ -384,7 +388,7 @@ impl Node for NodePort {
         deadline: Instant,
     ) -> Result<(), StorageError> {
         let running = self.0.running().ok_or(StoreError::Superseded)?;
-        recovery::rotate_root_key(&self.0.hsm, &running, request, deadline).await
+        recovery::rotate_root_key(&self.0.hsm, &running.key_store, request, deadline).await
     }
 
     fn lacks_unseal_keys(&self) -> bool {
@@ -401,7 +405,7 @@ impl Node for NodePort {
         deadline: Instant,
     ) -> Result<(), StorageError> {
         let running = self.0.running().ok_or(StoreError::Superseded)?;
-        rotation::rotate(&self.0, &running, request, deadline).await
+        rotation::rotate(&running.key_store, &running.serving, request, deadline).await
     }
 
     async fn rotate_seal_key(
@@ -410,7 +414,7 @@ impl Node for NodePort {
         deadline: Instant,
     ) -> Result<Option<String>, ClusterError> {
         let running = self.0.running().ok_or(ClusterError::NotLeader)?;
-        seal_key::replace(&self.0, &running, request, deadline).await
+        seal_key::replace(&running.seal_key, request, deadline).await
     }
 
     async fn rotate_cluster_ca(
@@ -419,12 +423,19 @@ impl Node for NodePort {
         deadline: Instant,
     ) -> Result<(), StorageError> {
         let running = self.0.running().ok_or(StoreError::Superseded)?;
-        cluster_ca::replace(&self.0, &running, request, deadline).await
+        cluster_ca::replace(
+            &running.cluster,
+            &running.key_store,
+            &running.serving,
+            request,
+            deadline,
+        )
+        .await
     }
 
     async fn keys(&self) -> Result<ClusterKeys, StorageError> {
         match self.0.running() {
-            Some(running) => key_status::keys(&self.0, &running).await,
+            Some(running) => key_status::keys(&running.seal_key).await,
             None => Err(StoreError::Superseded.into()),
         }
     }
@@ -435,7 +446,7 @@ impl Node for NodePort {
         deadline: Instant,
     ) -> Result<Vec<PhysicalKey>, StorageError> {
         let running = self.0.running().ok_or(StoreError::Superseded)?;
-        inventory::physical_keys(&self.0, &running, counts, deadline).await
+        inventory::physical_keys(&running.reporter, counts, deadline).await
     }
 
     fn value_header(&self, stored: &[u8]) -> strongroom_core::ports::ValueHeader {
@@ -451,13 +462,14 @@ impl Node for NodePort {
 
     async fn confirm_unreadable(&self, key: &[u8], deadline: Instant) -> Result<(), ClusterError> {
         let running = self.0.running().ok_or(ClusterError::NotLeader)?;
-        let confirmed = rotation::discard::confirm_unreadable(&self.0, &running, key, deadline);
+        let confirmed =
+            rotation::discard::confirm_unreadable(&self.0.hsm, &running.cluster, key, deadline);
         confirmed.await.map_err(ClusterError::Refused)
     }
 
     async fn cancel_seal_key_change(&self) -> Result<Vec<String>, ClusterError> {
         let running = self.0.running().ok_or(ClusterError::NotLeader)?;
-        key_agreement::cancel(&self.0, &running).await
+        key_agreement::cancel(&running.seal_key).await
     }
 
     async fn join(&self, request: JoinRequest) -> Result<bool, JoinError> {
@@ -483,7 +495,10 @@ impl Node for NodePort {
     async fn join_challenge(&self, request: ChallengeRequest) -> Result<Challenge, JoinError> {
         let running = self.leading()?;
         join::check_name(&request.server_id)?;
-        let (term, bundle) = (running.raft.role().term, running.bundle.load_full());
+        let (term, bundle) = (
+            running.raft.role().term,
+            running.key_store.bundle.load_full(),
+        );
         // After a restore of a lower level, the log still holds commands of the recorded one.
         let level = bundle.config.level().max(running.raft.recorded_level());
         let config = bundle.config.at_level(level);
@@ -497,14 +512,14 @@ impl Node for NodePort {
         let running = self.leading()?;
         join::check_name(&request.server_id)?;
         let proved = running.gate.verify(running.raft.role().term, &request)?;
-        let _admitting = running.admissions.try_read().map_err(|_| {
+        let _admitting = running.cluster.admissions.try_read().map_err(|_| {
             JoinError::Unavailable(
                 "the feature level is being raised, or a snapshot is being restored; try again"
                     .to_owned(),
             )
         })?;
         // The joiner supports the level of its challenge, and perhaps no higher one.
-        let check_level = || match Rows::read(&running).and_then(|rows| rows.config()) {
+        let check_level = || match Rows::read(&running.raft).and_then(|rows| rows.config()) {
             Ok(config) if config.level() <= proved.feature_level() => Ok(()),
             Ok(_) => Err(JoinError::Unavailable(
                 "the feature level has changed; request a new challenge".to_owned(),
@@ -512,8 +527,8 @@ impl Node for NodePort {
             Err(why) => Err(JoinError::Unavailable(why)),
         };
         check_level()?;
-        let bundle = running.bundle.load_full();
-        let mut grant = join::admit(&running.raft, &bundle, &running.cluster_id, &request).await?;
+        let bundle = running.key_store.bundle.load_full();
+        let mut grant = join::admit(&running.raft, &bundle, &running.cluster.id, &request).await?;
         // A change of the level that had timed out may have been committed first.
         check_level()?;
         proved.prove(&request.answer, &mut grant);
@@ -526,7 +541,7 @@ impl Node for NodePort {
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError> {
         match self.0.running() {
-            Some(running) => running.forwarder.forward(request, deadline).await,
+            Some(running) => running.cluster.forwarder.forward(request, deadline).await,
             None => Err(ForwardError::NotSent("this node is sealed".to_owned())),
         }
     }
@@ -539,7 +554,7 @@ impl Node for NodePort {
             cluster: self
                 .0
                 .running()
-                .map(|running| running.cluster_name.clone())
+                .map(|running| running.cluster.name.clone())
                 .unwrap_or_default(),
         };
         let (gauges, now) = (gather::gather(&self.0), clock::now_ms());
@@ -553,7 +568,7 @@ impl Node for NodePort {
 
     async fn snapshot(&self) -> Result<Stream, SnapshotError> {
         let running = self.0.running().ok_or_else(sealed)?;
-        Ok(Snapshot::take(&self.0, &running).await?.stream())
+        Ok(Snapshot::take(&running.snapshots).await?.stream())
     }
 
     async fn restore(&self, file: Stream, force: bool) -> Result<(), SnapshotError> {
@@ -581,7 +596,7 @@ impl Node for NodePort {
             if !running.raft.role().is_ready_leader {
                 return Err(SnapshotError::NotLeader);
             }
-            tokio::spawn(async move { restore::restore(&shared, &running, file, options).await })
+            tokio::spawn(async move { restore::restore(&running.restores, file, options).await })
         };
         work.await.unwrap_or(Err(SnapshotError::Unknown))
     }
@@ -606,14 +621,20 @@ impl Node for NodePort {
         until: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError> {
         match self.0.running() {
-            Some(running) => running.forwarder.forward_stream(request, until).await,
+            Some(running) => {
+                running
+                    .cluster
+                    .forwarder
+                    .forward_stream(request, until)
+                    .await
+            }
             None => Err(ForwardError::NotSent("this node is sealed".to_owned())),
         }
     }
 
     fn falls_behind(&self) -> bool {
         self.0.running().is_some_and(|running| {
-            running.raft.falls_behind() || running.keys_are_old.load(Ordering::Relaxed)
+            running.raft.falls_behind() || running.key_store.are_old.load(Ordering::Relaxed)
         })
     }
 
@@ -644,7 +665,9 @@ impl Node for NodePort {
 
     async fn try_unseal(&self) -> Option<String> {
         match self.0.running() {
-            Some(running) => trial::obstacle(&self.0.hsm, &running.bundle.load_full()).await,
+            Some(running) => {
+                trial::obstacle(&self.0.hsm, &running.key_store.bundle.load_full()).await
+            }
             None => Some("it is sealed".to_owned()),
         }
     }

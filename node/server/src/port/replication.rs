@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Instant};
 
-use async_trait::async_trait;
 use strongroom_core::ports::{
     ClusterError,
     replication::{DrReplication, DrStatus, SecondaryTokenRequest},
@@ -16,15 +15,16 @@ use crate::replication::{
 };
 
 impl NodePort {
-    async fn operation(&self, deadline: Instant) -> Result<Operation<'_>, ClusterError> {
-        Operation::begin(&self.0, deadline).await
+    async fn operation(&self, deadline: Instant) -> Result<Operation, ClusterError> {
+        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
+        Operation::begin(&running.replication, deadline).await
     }
 }
 
 #[async_trait]
 impl DrReplication for NodePort {
     async fn status(&self) -> Option<DrStatus> {
-        status::current(&*self.0.running()?).await
+        status::current(&self.0.running()?.replication).await
     }
 
     async fn enable_primary(
@@ -93,7 +93,7 @@ impl DrReplication for NodePort {
         let (shared, cluster_addr) = (Arc::clone(&self.0), cluster_addr.to_owned());
         // It outlives a client that disconnects, because the primary may already have stepped aside.
         let promotion = tokio::spawn(async move {
-            let operation = Operation::begin(&shared, deadline).await?;
+            let operation = Self(shared).operation(deadline).await?;
             Box::pin(operation.promote(&cluster_addr, force)).await
         });
         let failed = |error: tokio::task::JoinError| ClusterError::Failed(error.to_string());
@@ -127,7 +127,10 @@ impl DrReplication for NodePort {
     }
 
     fn is_operation_token(&self, token: &str) -> bool {
-        let served = self.0.running().and_then(|running| running.served());
+        let served = self
+            .0
+            .running()
+            .and_then(|running| running.serving.served());
         served.is_some_and(|served| operations::is_operation_token(&served, token))
     }
 }

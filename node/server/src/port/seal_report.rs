@@ -46,8 +46,8 @@ pub(super) async fn inventory(
     attributes_until: Option<Instant>,
 ) -> Result<SealInventory, StorageError> {
     let running = shared.running().ok_or(StoreError::Superseded)?;
-    let served = running.served().ok_or(StoreError::Superseded)?;
-    let rows = Rows::read(&running).map_err(StoreError::Fatal)?;
+    let served = running.serving.served().ok_or(StoreError::Superseded)?;
+    let rows = Rows::read(&running.raft).map_err(StoreError::Fatal)?;
     let config = rows.config().map_err(StoreError::Fatal)?;
     let stored = |name| rows.part(name).map(header).map_err(StoreError::Fatal);
     let parts = config.parts();

@@ -17,13 +17,15 @@ use strongroom_core::ports::{UnsealError, UnsealStep};
 use strongroom_seal::{config::SealConfig, hsm::Health, shares};
 
 use crate::{
+    handles::Serving,
     keys::{
         attempt::Attempt,
         bundle::{BundleError, SealBundle},
         snapshot_keys::Progress,
     },
     rotation::recovery,
-    shared::{Phase, REMOVED, Running, SNAPSHOT_WAITS, STARTING, Shared},
+    running::Running,
+    shared::{Phase, REMOVED, SNAPSHOT_WAITS, STARTING, Shared},
 };
 
 /// How long the answer to the last share waits for the node to serve. A node that is about to join may need longer.
@@ -90,7 +92,7 @@ pub(crate) async fn step(shared: &Shared, step: UnsealStep) -> Result<(), Unseal
         None => return Ok(()),
     };
     let is_right = match running.as_ref().filter(|_| !is_locked) {
-        Some(running) => recovery::is_key(&shared.hsm, running, &shares)
+        Some(running) => recovery::is_key(&shared.hsm, &running.key_store, &shares)
             .await
             .map_err(|error| UnsealError::Unavailable(chain(&error)))?,
         None => {
@@ -131,7 +133,7 @@ pub(crate) async fn step(shared: &Shared, step: UnsealStep) -> Result<(), Unseal
     drop(attempt);
     serves(shared).await;
     if let Some(running) = shared.running().filter(|_| migrate) {
-        running.seal_key_wanted.notify_one();
+        running.seal_key.wanted.notify_one();
         // Of several nodes, the others may not even have been restarted yet.
         if running.raft.status().members.len() < 2 {
             migrated(shared).await;
@@ -177,7 +179,7 @@ pub(crate) fn lacks_keys(shared: &Shared) -> bool {
 
 /// A node that has died before it stored new keys starts by the old ones, and finds in its log those that it needs unseal keys for.
 fn newest_config(running: &Running) -> Result<SealConfig, BundleError> {
-    let known = running.bundle.load_full();
+    let known = running.key_store.bundle.load_full();
     let stored = SealBundle::from_state(&running.raft.state())?;
     Ok(match stored {
         Some(stored) if stored.index > known.index => stored.config,
@@ -186,10 +188,10 @@ fn newest_config(running: &Running) -> Result<SealConfig, BundleError> {
 }
 
 /// Tells the audit devices of an `event` from before this node served, as soon as they can be known: their table is encrypted.
-pub(crate) async fn audit_start(running: Arc<Running>, event: &'static str) {
+pub(crate) async fn audit_start(serving: Arc<Serving>, event: &'static str) {
     let given_ms = clock::now_ms();
     loop {
-        let Some(core) = running.core() else {
+        let Some(core) = serving.core() else {
             tokio::time::sleep(LOOK).await;
             continue;
         };

@@ -23,7 +23,7 @@ use crate::{
 const PATIENCE: Duration = Duration::from_secs(10);
 const REDIAL: Duration = Duration::from_millis(250);
 
-impl Operation<'_> {
+impl Operation {
     pub(crate) async fn generate_public_key(&self) -> Result<String, ClusterError> {
         let (key, public_key) = credentials::generate_key().map_err(ClusterError::Failed)?;
         let mode = self.served.keys.replication().mode;
@@ -55,13 +55,7 @@ impl Operation<'_> {
         if !addresses.is_empty() {
             (upstream.addresses, upstream.is_pinned) = (addresses.to_vec(), true);
         }
-        let hello = dial::hello(
-            self.shared,
-            &self.running,
-            upstream,
-            Purpose::Activate,
-            state.epoch,
-        );
+        let hello = dial::hello(&self.dr, upstream, Purpose::Activate, state.epoch);
         let until = self.deadline.min(Instant::now() + PATIENCE);
         loop {
             match Box::pin(dial::dial(upstream, &hello)).await {
@@ -83,13 +77,13 @@ impl Operation<'_> {
         if is_current_primary(&state, upstream) {
             return Ok(None);
         }
-        let position = Position::load(&self.running.raft).await;
+        let position = Position::load(&self.dr.cluster.raft).await;
         let position = position.map_err(ClusterError::Unavailable)?;
-        let (shared, purpose) = (self.shared, Purpose::Replicate);
+        let purpose = Purpose::Replicate;
         let mut hello = Hello {
             // Without it, the primary would start a full copy.
             position: position.map(|position| position.point),
-            ..dial::hello(shared, &self.running, upstream, purpose, state.epoch)
+            ..dial::hello(&self.dr, upstream, purpose, state.epoch)
         };
         let until = self.deadline.min(Instant::now() + PATIENCE);
         let why = loop {
@@ -119,7 +113,7 @@ impl Operation<'_> {
     ) -> Result<ActivationToken, String> {
         require(state, mode)?;
         let mut token = ActivationToken::decode(text)?;
-        if token.upstream.primary_id == cluster_uuid(&self.running.cluster_id) {
+        if token.upstream.primary_id == cluster_uuid(&self.dr.cluster.id) {
             return Err("the activation token was issued by this cluster".to_owned());
         } else if mode == DrMode::Secondary && token.set_id != state.set_id {
             return Err(MembershipError::OtherSet.to_string());
@@ -174,7 +168,7 @@ impl Operation<'_> {
         let level = self.served.core.storage().feature_level();
         let accepts_old_primary = Feature::ReplicationGuards.require(level).is_err();
         // The position of a secondary that is receiving changes is not final, and must not be a condition.
-        let position = Position::load(&self.running.raft)
+        let position = Position::load(&self.dr.cluster.raft)
             .await
             .map_err(ClusterError::Unavailable)?;
         let mut ops = Vec::new();
@@ -183,7 +177,7 @@ impl Operation<'_> {
                 is_final: false,
                 ..position.point.clone()
             };
-            let put = position::put(&point, self.running.raft.state().last_restore());
+            let put = position::put(&point, self.dr.cluster.raft.state().last_restore());
             ops = vec![position.unchanged(), put.map_err(ClusterError::Failed)?];
         }
         self.change(DrMode::Secondary, |state, keyring| {

@@ -14,17 +14,18 @@ use super::{
     position::{self, Position},
     primary_keys::{PrimaryKeys, terms},
     rows::{Layers, LocalKeys, into_op, is_partial, size_of},
+    state::Replication,
     state_change::{ChangeError, change},
     wire::{BATCH_BYTES, Changes, Form, Point, Stop},
 };
 use crate::{
+    handles::Served,
     keys::{
         bundle::KEYRING,
         replication::Upstream,
         rows::{STEP, failed},
     },
     rotation,
-    shared::{Running, Served, Shared},
 };
 
 pub(super) const NOT_FOLLOWING: &str = "the cluster no longer follows this primary";
@@ -32,8 +33,7 @@ const KEYS_DIFFER: &str = "the barrier keys of the two clusters have diverged";
 
 /// One session's changes.
 pub(super) struct Applier<'a> {
-    shared: &'a Shared,
-    running: &'a Running,
+    dr: &'a Replication,
     served: Arc<Served>,
     upstream: &'a Upstream,
     local: LocalKeys,
@@ -43,16 +43,14 @@ pub(super) struct Applier<'a> {
 
 impl<'a> Applier<'a> {
     pub(super) fn new(
-        shared: &'a Shared,
-        running: &'a Running,
+        dr: &'a Replication,
         served: Arc<Served>,
         upstream: &'a Upstream,
         position: Position,
     ) -> Result<Self, String> {
         Ok(Self {
             local: LocalKeys::new(&served.keys.barrier)?,
-            shared,
-            running,
+            dr,
             served,
             upstream,
             position,
@@ -62,20 +60,20 @@ impl<'a> Applier<'a> {
 
     /// Takes over what is new in the primary's keys.
     pub(super) async fn keys(&mut self, keys: PrimaryKeys) -> Result<(), Stop> {
-        let (shared, running) = (self.shared, self.running);
+        let dr = self.dr;
         let opened = {
-            let _turn = running.keys_turn.lock().await;
-            rotation::open_stored(shared, running).await
+            let _turn = dr.key_store.turn.lock().await;
+            rotation::open_stored(&dr.cluster.raft, &dr.host.hsm).await
         };
         let (_, _, mut own) = opened.map_err(failed)?;
         let before = terms(&own);
         if !own.adopt_terms(keys.keyring()?) {
             return Err(Stop::NeedsFullCopy(KEYS_DIFFER.to_owned()));
         }
-        let recovery = keys.recovery_ops(shared, running).await?;
+        let recovery = keys.recovery_ops(&dr.key_store).await?;
         let mut state = (*self.served.keys.replication()).clone();
         if keys.note(&mut state) || terms(&own) != before || !recovery.is_empty() {
-            let changed = change(shared, running, Instant::now() + STEP, |state, keyring| {
+            let changed = change(dr, Instant::now() + STEP, |state, keyring| {
                 if !state.follows(self.upstream) {
                     return Err(NOT_FOLLOWING.into());
                 } else if !keyring.adopt_terms(keys.keyring()?) {
@@ -159,7 +157,7 @@ impl<'a> Applier<'a> {
         point: Point,
         keyring_at: u64,
     ) -> Result<(), Stop> {
-        let raft = &self.running.raft;
+        let raft = &self.dr.cluster.raft;
         let mut ops = vec![
             self.position.unchanged(),
             Op::Check {
@@ -222,18 +220,13 @@ impl<'a> Applier<'a> {
         if !rewrap.is_complete {
             return Ok(());
         }
-        let changed = change(
-            self.shared,
-            self.running,
-            Instant::now() + STEP,
-            |state, keyring| {
-                if !state.follows(self.upstream) {
-                    return Err(ChangeError::from(NOT_FOLLOWING));
-                }
-                keyring.retire(&retired);
-                Ok(Vec::new())
-            },
-        );
+        let changed = change(self.dr, Instant::now() + STEP, |state, keyring| {
+            if !state.follows(self.upstream) {
+                return Err(ChangeError::from(NOT_FOLLOWING));
+            }
+            keyring.retire(&retired);
+            Ok(Vec::new())
+        });
         changed.await.map_err(|error: ClusterError| failed(error))?;
         tracing::info!(terms = ?retired, "removed the barrier keys that the primary has retired");
         Ok(())

@@ -10,7 +10,6 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use rustls::ClientConfig;
-use strongroom_client::address::host_and_port;
 use strongroom_core::ports::replication::DrSealProtection;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -18,12 +17,13 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use super::{
     credentials::{self, PRIMARY_NAME},
     protection::{self, has_hsm},
+    state::Replication,
     wire::{self, Addresses, Down, DownMessage, Hello, Purpose, Stop, Welcome},
 };
 use crate::{
+    handles::{Host, KeyStore},
     keys::{replication::Upstream, rows::failed},
     process::options::{cluster_uuid, peer_info},
-    shared::{Running, Shared},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,15 +34,15 @@ pub(super) const MAX_ADDRESSES: usize = 64;
 pub(super) type Connection = wire::Connection<TlsStream<TcpStream>>;
 
 /// Ends a session after a seal migration to or from an HSM: the primary must decide again whether the secondary's seal is acceptable.
-pub(super) fn check_seal(running: &Running, had_hsm: bool) -> Result<(), &'static str> {
-    if has_hsm(&running.bundle.load().config) == had_hsm {
+pub(super) fn check_seal(key_store: &KeyStore, had_hsm: bool) -> Result<(), &'static str> {
+    if has_hsm(&key_store.bundle.load().config) == had_hsm {
         return Ok(());
     }
     Err("the cluster has migrated to another type of seal")
 }
 
-pub(super) fn own_addresses(shared: &Shared) -> Addresses {
-    let info = peer_info(&shared.config);
+pub(super) fn own_addresses(host: &Host) -> Addresses {
+    let info = peer_info(&host.config);
     Addresses {
         api: info.api_addr,
         cluster: format!("https://{}", info.cluster_addr),
@@ -50,24 +50,18 @@ pub(super) fn own_addresses(shared: &Shared) -> Addresses {
 }
 
 /// A hello without a position.
-pub(super) fn hello(
-    shared: &Shared,
-    running: &Running,
-    upstream: &Upstream,
-    purpose: Purpose,
-    epoch: u64,
-) -> Hello {
-    let seal = protection::of(&running.bundle.load().config);
+pub(super) fn hello(dr: &Replication, upstream: &Upstream, purpose: Purpose, epoch: u64) -> Hello {
+    let seal = protection::of(&dr.key_store.bundle.load().config);
     let has_break_glass = seal == DrSealProtection::BreakGlass;
     Hello {
         purpose: purpose.into(),
         secret: upstream.secret.reveal().to_owned(),
-        cluster_id: cluster_uuid(&running.cluster_id),
+        cluster_id: cluster_uuid(&dr.cluster.id),
         epoch,
         // A primary of version 0.2.0 reads only this field, and then requires `allow_without_hsm` for a break-glass key too.
         has_hsm: seal == DrSealProtection::Hsm || (has_break_glass && purpose != Purpose::Activate),
         has_hsm_and_break_glass: Some(has_break_glass),
-        node: Some(own_addresses(shared)),
+        node: Some(own_addresses(&dr.host)),
         position: None,
         wants_full_copy: false,
     }

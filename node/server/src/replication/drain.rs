@@ -28,9 +28,9 @@ const DISPLACED_TIMEOUT: Duration = Duration::from_secs(20);
 const NO_SERVICE: &str = ". The primary was asked to step aside, so neither cluster may be serving clients. To undo that without a loss, \
     promote the former primary with force=true";
 
-impl Operation<'_> {
+impl Operation {
     pub(super) async fn position(&self) -> Result<Position, ClusterError> {
-        let position = Position::load(&self.running.raft).await;
+        let position = Position::load(&self.dr.cluster.raft).await;
         let why = "this secondary has no complete copy of the data yet, so it cannot be promoted";
         position
             .map_err(ClusterError::Unavailable)?
@@ -55,13 +55,17 @@ impl Operation<'_> {
                 primary = response;
             }
             // Before the position, which must include what the link has stored.
-            let link = self.running.links.primary().clone();
+            let link = self.dr.links.primary().clone();
             let (state, position) = (self.state(until).await?, self.position().await?);
             let situation = Situation {
                 primary: &primary,
                 position: &position.point,
                 link: &link,
-                is_superseded: position::is_superseded(&self.running.raft, &state, Some(&position)),
+                is_superseded: position::is_superseded(
+                    &self.dr.cluster.raft,
+                    &state,
+                    Some(&position),
+                ),
                 began_ms,
                 now_ms: clock::now_ms(),
             };
@@ -107,7 +111,7 @@ impl Operation<'_> {
     ) -> Result<Point, ClusterError> {
         let state = self.state(self.deadline).await?;
         let point = self.position().await?.point;
-        let level = self.running.bundle.load().config.level();
+        let level = self.dr.key_store.bundle.load().config.level();
         let mut may_have_resumed = false;
         if level >= Feature::ReplicationGuards.level() {
             let response = self.ask(&state, Purpose::Resume, &point, TIMEOUT).await;
@@ -140,14 +144,14 @@ impl Operation<'_> {
 
     /// The current state, while this node leads a secondary. Waits `until` then for the keys of a full copy that has just ended.
     async fn state(&self, until: Instant) -> Result<Arc<ReplicationState>, ClusterError> {
-        let leads = || self.running.raft.role().is_ready_leader;
-        while leads() && self.running.served().is_none() && Instant::now() < until {
+        let leads = || self.dr.cluster.raft.role().is_ready_leader;
+        while leads() && self.dr.serving.served().is_none() && Instant::now() < until {
             tokio::time::sleep(PAUSE).await;
         }
         if !leads() {
             return Err(ClusterError::NotLeader);
         }
-        let served = served(&self.running).map_err(ClusterError::Unavailable)?;
+        let served = served(&self.dr.serving).map_err(ClusterError::Unavailable)?;
         let caught_up = served.keys.catch_up().await;
         caught_up.map_err(|error| ClusterError::Unavailable(failed(error)))?;
         let state = served.keys.replication();

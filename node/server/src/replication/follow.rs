@@ -14,13 +14,13 @@ use super::{
     position::Position,
     primary_keys::PrimaryKeys,
     replaced,
+    state::Replication,
     state_change::served,
     wire::{self, Ack, Down, Hello, Purpose, Stop},
 };
 use crate::{
     keys::{replication::Upstream, rows::failed},
     process::jittered,
-    shared::{Running, Shared},
 };
 
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -33,8 +33,7 @@ const UNEXPECTED: &str = "the primary sent an unexpected message";
 
 /// Clears the status when the task is stopped.
 struct Following<'f> {
-    shared: &'f Shared,
-    running: &'f Running,
+    dr: &'f Replication,
     /// Identifies the primary; the addresses are those in the current state.
     upstream: &'f Upstream,
     wants_full_copy: bool,
@@ -46,15 +45,14 @@ struct Following<'f> {
 
 impl Drop for Following<'_> {
     fn drop(&mut self) {
-        *self.running.links.primary() = Uplink::default();
+        *self.dr.links.primary() = Uplink::default();
     }
 }
 
 /// Runs until it is dropped.
-pub(super) async fn run(shared: Arc<Shared>, running: Arc<Running>, upstream: Upstream) {
+pub(super) async fn run(dr: Arc<Replication>, upstream: Upstream) {
     let mut following = Following {
-        shared: &shared,
-        running: &running,
+        dr: &dr,
         upstream: &upstream,
         wants_full_copy: false,
         has_progressed: false,
@@ -76,7 +74,7 @@ pub(super) async fn run(shared: Arc<Shared>, running: Arc<Running>, upstream: Up
 impl Following<'_> {
     /// Takes note of how a session has ended. Returns the longest pause before the next one.
     fn record(&mut self, ended: &Result<(), Stop>) -> Duration {
-        let mut link = self.running.links.primary();
+        let mut link = self.dr.links.primary();
         link.is_connected = false;
         let was_copying = link.copied_rows.take().is_some_and(|rows| rows > 0);
         match ended {
@@ -86,7 +84,7 @@ impl Following<'_> {
                 self.wants_full_copy = true;
             }
             // The keys of a full copy are being opened.
-            Err(_) if self.running.served().is_none() => {}
+            Err(_) if self.dr.serving.served().is_none() => {}
             Err(Stop::Failed(why) | Stop::Refused(why)) => {
                 if link.error != *why {
                     tracing::warn!("DR replication is interrupted: {why}");
@@ -103,8 +101,8 @@ impl Following<'_> {
 
     /// `Ok`: a step is done, and the next one needs a new connection.
     async fn session(&mut self) -> Result<(), Stop> {
-        let (shared, running) = (self.shared, self.running);
-        let served = served(running)?;
+        let dr = self.dr;
+        let served = served(&dr.serving)?;
         served.keys.catch_up().await.map_err(failed)?;
         let state = served.keys.replication();
         let upstream = state
@@ -112,32 +110,32 @@ impl Following<'_> {
             .as_ref()
             .filter(|_| state.follows(self.upstream));
         let upstream = upstream.ok_or(NOT_FOLLOWING)?;
-        let position = Position::load(&running.raft).await?;
+        let position = Position::load(&dr.cluster.raft).await?;
         let hello = Hello {
             position: position.as_ref().map(|position| position.point.clone()),
             wants_full_copy: self.wants_full_copy,
-            ..dial::hello(shared, running, upstream, Purpose::Replicate, state.epoch)
+            ..dial::hello(dr, upstream, Purpose::Replicate, state.epoch)
         };
         self.has_hsm = hello.has_hsm;
         let (mut connection, welcome) = dial::dial(upstream, &hello).await?;
-        running.links.primary().node = welcome.node.unwrap_or_default();
+        dr.links.primary().node = welcome.node.unwrap_or_default();
         let name = replaced::name_of(position.as_ref(), upstream);
-        if welcome.has_diverged && !replaced::is_saved(shared, &name)? {
+        if welcome.has_diverged && !replaced::is_saved(&dr.host, &name)? {
             drop(connection);
-            running.links.primary().copied_rows = Some(0);
-            Box::pin(replaced::save(shared, running, &name)).await?;
+            dr.links.primary().copied_rows = Some(0);
+            Box::pin(replaced::save(&dr.snapshots, &name)).await?;
             return Ok(());
         }
         if welcome.is_full_copy {
-            running.links.primary().copied_rows = Some(0);
+            dr.links.primary().copied_rows = Some(0);
             measure::full_copy();
             Box::pin(self.copy(&mut connection)).await?;
             self.wants_full_copy = false;
-            running.links.primary().reached = None;
+            dr.links.primary().reached = None;
             return Ok(());
         }
         let position = position.ok_or(UNEXPECTED)?;
-        let mut applier = Applier::new(shared, running, served, self.upstream, position)?;
+        let mut applier = Applier::new(dr, served, self.upstream, position)?;
         let mut index = 0;
         loop {
             let message = self.next(&mut connection, index).await?;
@@ -150,7 +148,7 @@ impl Following<'_> {
             };
             let reached = Box::pin(applier.changes(changes)).await?;
             index = reached.index;
-            let mut link = running.links.primary();
+            let mut link = dr.links.primary();
             if !std::mem::take(&mut link.error).is_empty() {
                 tracing::info!("DR replication has resumed");
             }
@@ -164,7 +162,7 @@ impl Following<'_> {
             return Err(UNEXPECTED.into());
         };
         let keys = self.open(keys, connection)?;
-        let mut copy = FullCopy::begin(self.shared, self.running, self.upstream, keys).await?;
+        let mut copy = FullCopy::begin(self.dr, self.upstream, keys).await?;
         loop {
             let message = self.next(connection, 0).await?;
             if let Down::Copied(copied) = message {
@@ -174,19 +172,19 @@ impl Following<'_> {
                 return Err(UNEXPECTED.into());
             };
             let staged = Box::pin(copy.stage(rows.rows)).await?;
-            self.running.links.primary().copied_rows = Some(staged);
+            self.dr.links.primary().copied_rows = Some(staged);
         }
     }
 
     /// Acknowledges the last message, and returns the next one.
     async fn next(&self, connection: &mut Connection, index: u64) -> Result<Down, Stop> {
-        self.running.links.primary().waiting_since_ms = Some(clock::now_ms());
+        self.dr.links.primary().waiting_since_ms = Some(clock::now_ms());
         loop {
-            dial::check_seal(self.running, self.has_hsm)?;
+            dial::check_seal(&self.dr.key_store, self.has_hsm)?;
             // What has arrived may say why the primary has closed the connection.
             let sent = wire::send(connection, Ack { index }, SILENCE).await;
             let message = dial::receive(connection, SILENCE).await?;
-            let mut link = self.running.links.primary();
+            let mut link = self.dr.links.primary();
             (link.is_connected, link.heard_ms) = (sent.is_ok(), clock::now_ms());
             if let Down::Keys(keys) = &message {
                 link.is_demoted = keys.is_demoted;
@@ -200,7 +198,7 @@ impl Following<'_> {
 
     fn open(&self, keys: wire::Keys, connection: &Connection) -> Result<PrimaryKeys, String> {
         let key = wire::transit_key(connection.get_ref().get_ref().1)?;
-        let state = served(self.running)?.keys.replication();
-        PrimaryKeys::accept(keys, key, self.running, &state)
+        let state = served(&self.dr.serving)?.keys.replication();
+        PrimaryKeys::accept(keys, key, &self.dr.key_store, &state)
     }
 }

@@ -19,19 +19,20 @@ use super::{
     position::{self, Position},
     primary_keys::PrimaryKeys,
     rows::{Layers, LocalKeys, into_op, is_partial, size_of},
+    state::Replication,
     state_change::served,
     wire::{BATCH_BYTES, Copied, Point, Row},
 };
 use crate::{
     backup::continuous,
     cluster::staging::{Turn, one_step},
+    handles::Served,
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT},
         replication::{ReplicationState, Upstream},
         rows::{Change, Rows, failed},
     },
     rotation::{self, WrappedBy},
-    shared::{Running, Served, Shared},
 };
 
 /// Local values that describe the replaced data.
@@ -47,8 +48,7 @@ const COMMIT_ATTEMPTS: usize = 8;
 
 /// A copy in progress. If it is dropped, the leader's cleanup forgets what was staged.
 pub(super) struct FullCopy<'c> {
-    shared: &'c Shared,
-    running: &'c Running,
+    dr: &'c Replication,
     served: Arc<Served>,
     upstream: &'c Upstream,
     keys: PrimaryKeys,
@@ -65,20 +65,18 @@ pub(super) struct FullCopy<'c> {
 
 impl<'c> FullCopy<'c> {
     pub(super) async fn begin(
-        shared: &'c Shared,
-        running: &'c Running,
+        dr: &'c Replication,
         upstream: &'c Upstream,
         keys: PrimaryKeys,
     ) -> Result<Self, String> {
         let barrier = Barrier::new(keys.keyring()?);
-        let served = served(running)?;
+        let served = served(&dr.serving)?;
         let copy = Self {
             seal_key: served.keys.in_use().seal_key,
             served,
             local: LocalKeys::new(&barrier)?,
-            turn: shared.restorer.turn(false).map_err(failed)?,
-            shared,
-            running,
+            turn: dr.restorer.turn(false).map_err(failed)?,
+            dr,
             upstream,
             keys,
             barrier,
@@ -107,7 +105,7 @@ impl<'c> FullCopy<'c> {
     }
 
     async fn step(&self, step: RestoreStep, more: Vec<Op>) -> Result<bool, String> {
-        let stepped = one_step(&self.running.raft, step, more, || Ok(())).await;
+        let stepped = one_step(&self.dr.cluster.raft, step, more, || Ok(())).await;
         stepped.map_err(|error| format!("storing a full copy failed: {error}"))
     }
 
@@ -153,7 +151,7 @@ impl<'c> FullCopy<'c> {
     pub(super) async fn commit(self, copied: Copied) -> Result<(), String> {
         let at = copied.at.filter(|_| copied.rows == self.sum.rows);
         let at = at.ok_or("the full copy is incomplete")?;
-        Box::pin(continuous::flush(self.running)).await;
+        Box::pin(continuous::flush(&self.dr.backup)).await;
         for _ in 0..COMMIT_ATTEMPTS {
             let step = RestoreStep::Commit {
                 id: self.turn.id,
@@ -176,24 +174,24 @@ impl<'c> FullCopy<'c> {
 
     /// The core parameters of the new data, on the condition that the current ones stay.
     async fn core_parameters(&self, at: &Point) -> Result<Vec<Op>, String> {
-        let (shared, running) = (self.shared, self.running);
+        let dr = self.dr;
         // First: whatever is read later is as old, or the command fails.
-        let rows = Rows::read(running)?;
+        let rows = Rows::read(&dr.cluster.raft)?;
         self.served.keys.catch_up().await.map_err(failed)?;
         self.check_seal_key()?;
-        let is_first = Position::load(&running.raft).await?.is_none();
+        let is_first = Position::load(&dr.cluster.raft).await?.is_none();
         let mut puts = Vec::new();
         for name in [SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY] {
             puts.extend(rows.part(name).ok().map(|value| (name, value.to_vec())));
         }
         // A later put replaces an earlier one.
-        puts.extend(self.keys.recovery_rows(shared, running, &rows).await?);
-        let _turn = running.keys_turn.lock().await;
-        let (_, root_key, own) = rotation::open_stored(shared, running)
+        puts.extend(self.keys.recovery_rows(&dr.key_store, &rows).await?);
+        let _turn = dr.key_store.turn.lock().await;
+        let (_, root_key, own) = rotation::open_stored(&dr.cluster.raft, &dr.host.hsm)
             .await
             .map_err(failed)?;
         let mut state = ReplicationState::of(&own).map_err(failed)?;
-        if !state.follows(self.upstream) || !self.served.is_on(&running.raft.state()) {
+        if !state.follows(self.upstream) || !self.served.is_on(&dr.cluster.raft.state()) {
             return Err(NOT_FOLLOWING.to_owned());
         }
         self.keys.note(&mut state);
@@ -206,7 +204,7 @@ impl<'c> FullCopy<'c> {
         state.store(&mut keyring).map_err(failed)?;
         puts.push((
             KEYRING,
-            rotation::wrap(shared, &root_key, &keyring, WrappedBy::AvailableSeals)
+            rotation::wrap(&dr.host.hsm, &root_key, &keyring, WrappedBy::AvailableSeals)
                 .await
                 .map_err(failed)?,
         ));
@@ -221,7 +219,7 @@ impl<'c> FullCopy<'c> {
 
     /// The cluster's local values under the primary's keys, on the condition that they stay.
     async fn local_values(&self) -> Result<Vec<Op>, String> {
-        let (raft, restores) = (&self.running.raft, self.served.restores);
+        let (raft, restores) = (&self.dr.cluster.raft, self.served.restores);
         let old = Layers {
             barrier: &self.served.keys.barrier,
             wrapper: &self.served.keys.wrapper,

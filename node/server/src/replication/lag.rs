@@ -10,11 +10,12 @@ use strongroom_core::{
     request_id::RequestId,
     storage::{Batch, Layer, Storage},
 };
+use strongroom_raft::Raft;
 
-use super::position::Position;
+use super::{position::Position, state::Replication};
 use crate::{
+    handles::Served,
     keys::rows::{STEP, failed},
-    shared::{Running, Served},
 };
 
 const PATH: &str = "core/replication/confirmed";
@@ -43,8 +44,8 @@ async fn load(storage: &Storage, timeline: &str) -> Result<BTreeMap<String, u64>
 }
 
 /// Updates the links to the secondaries. Returns the index after which they need the log.
-pub(super) async fn update(running: &Running, served: &Served) -> Result<Option<u64>, String> {
-    let (raft, state) = (&running.raft, served.keys.replication());
+pub(super) async fn update(dr: &Replication, served: &Served) -> Result<Option<u64>, String> {
+    let (raft, state) = (&dr.cluster.raft, served.keys.replication());
     let all = state
         .authority
         .iter()
@@ -53,8 +54,7 @@ pub(super) async fn update(running: &Running, served: &Served) -> Result<Option<
         .filter(|known| known.is_active())
         .map(|known| &known.certificate)
         .collect();
-    running
-        .links
+    dr.links
         .secondaries()
         .retain(|certificate, _| active.contains(&certificate));
     if state.authority.is_none() {
@@ -77,7 +77,7 @@ pub(super) async fn update(running: &Running, served: &Served) -> Result<Option<
     let (mut needed, mut is_due) = (BTreeMap::new(), false);
     for certificate in active {
         let known = stored.get(certificate).copied().unwrap_or_default();
-        let link = running.links.secondary(certificate, |link| {
+        let link = dr.links.secondary(certificate, |link| {
             link.enter(timeline);
             // The stored index may be that of a full copy that was never completed.
             if !link.is_connected() && known > link.copied_at {
@@ -93,13 +93,11 @@ pub(super) async fn update(running: &Running, served: &Served) -> Result<Option<
         let behind = match link.behind {
             _ if !leads || link.confirmed >= last => None,
             Some(behind) if link.confirmed <= behind.0 => Some(behind),
-            Some(_) | None => oldest_change(running, link.confirmed)
+            Some(_) | None => oldest_change(&dr.cluster.raft, link.confirmed)
                 .await
                 .map(|ms| (link.confirmed, ms)),
         };
-        running
-            .links
-            .secondary(certificate, |link| link.behind = behind);
+        dr.links.secondary(certificate, |link| link.behind = behind);
     }
     let held = needed.values().copied().chain(fork).min();
     if leads && is_due {
@@ -122,13 +120,11 @@ pub(super) async fn update(running: &Running, served: &Served) -> Result<Option<
 }
 
 /// The time of the first change after `index`, or now if that is unknown; `None`: there is none.
-async fn oldest_change(running: &Running, index: u64) -> Option<u64> {
+async fn oldest_change(raft: &Raft, index: u64) -> Option<u64> {
     let now = clock::now_ms();
-    match running.raft.changes(index, PEEK_BYTES).await {
+    match raft.changes(index, PEEK_BYTES).await {
         Ok(found)
-            if index > 0
-                && found.changes.is_empty()
-                && found.through >= running.raft.state().applied() =>
+            if index > 0 && found.changes.is_empty() && found.through >= raft.state().applied() =>
         {
             None
         }

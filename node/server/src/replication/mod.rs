@@ -30,6 +30,7 @@ mod replaced;
 mod rows;
 mod send;
 mod source;
+pub(crate) mod state;
 mod state_change;
 pub(crate) mod status;
 pub(crate) mod takeover;
@@ -38,13 +39,13 @@ mod wire;
 
 use std::{sync::Arc, time::Duration};
 
-use strongroom_raft::{GuestProtocol, PeerStream};
+use strongroom_raft::{GuestProtocol, PeerStream, Raft};
 use tokio::{sync::mpsc, task::JoinSet};
 
+use self::state::Replication;
 use crate::{
     keys::replication::{ReplicationState, Upstream},
     log_hold::Consumer,
-    shared::{Running, Shared},
 };
 
 const POLL: Duration = Duration::from_millis(250);
@@ -85,65 +86,50 @@ fn reap(tasks: &mut JoinSet<()>) {
 }
 
 /// Runs as long as the node.
-pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+pub(crate) async fn run(dr: Arc<Replication>) {
     measure::describe();
     let (guests, incoming) = mpsc::channel(MAX_SESSIONS);
-    tokio::join!(
-        accept(&shared, &running, incoming),
-        supervise(&shared, &running, &guests),
-        observe(&running)
-    );
+    tokio::join!(accept(&dr, incoming), supervise(&dr, &guests), observe(&dr));
 }
 
-async fn accept(
-    shared: &Arc<Shared>,
-    running: &Arc<Running>,
-    mut incoming: mpsc::Receiver<PeerStream>,
-) {
+async fn accept(dr: &Arc<Replication>, mut incoming: mpsc::Receiver<PeerStream>) {
     let mut sessions = JoinSet::new();
     while let Some(stream) = incoming.recv().await {
         reap(&mut sessions);
         if sessions.len() < MAX_SESSIONS {
-            let session = source::serve(Arc::clone(shared), Arc::clone(running), stream);
+            let session = source::serve(Arc::clone(dr), stream);
             sessions.spawn(Box::pin(session));
         }
     }
 }
 
-async fn supervise(
-    shared: &Arc<Shared>,
-    running: &Arc<Running>,
-    guests: &mpsc::Sender<PeerStream>,
-) {
+async fn supervise(dr: &Arc<Replication>, guests: &mpsc::Sender<PeerStream>) {
     let (mut follower, mut announcer) = (Worker::default(), Worker::default());
     let mut listens_under = None;
     loop {
         // Whichever comes first.
-        let _ = tokio::time::timeout(POLL, running.links.changed.notified()).await;
-        let leads = running.raft.role().is_ready_leader;
-        let state = match running.served() {
+        let _ = tokio::time::timeout(POLL, dr.links.changed.notified()).await;
+        let leads = dr.cluster.raft.role().is_ready_leader;
+        let state = match dr.serving.served() {
             Some(served) => served.keys.replication(),
             // A full copy has just replaced the data; the tasks wait for its keys.
             None if leads => continue,
             None => Arc::default(),
         };
-        listen(running, &state, guests, &mut listens_under);
-        let both = || (Arc::clone(shared), Arc::clone(running));
+        listen(&dr.cluster.raft, &state, guests, &mut listens_under);
         follower.keep(state.upstream.as_ref().filter(|_| leads), |upstream| {
-            let (shared, running) = both();
-            follow::run(shared, running, upstream)
+            follow::run(Arc::clone(dr), upstream)
         });
         let former = state.former.as_ref().filter(|_| leads);
         announcer.keep(former.map(|former| &former.upstream), |upstream| {
-            let (shared, running) = both();
-            takeover::announce(shared, running, upstream)
+            takeover::announce(Arc::clone(dr), upstream)
         });
     }
 }
 
 /// Has the cluster port accept the secondaries of the cluster's CA, if it has one. `current`: the CA that it accepts.
 fn listen(
-    running: &Running,
+    raft: &Raft,
     state: &ReplicationState,
     guests: &mpsc::Sender<PeerStream>,
     current: &mut Option<String>,
@@ -160,24 +146,24 @@ fn listen(
         None
     });
     let protocol = tls.map(|tls| GuestProtocol::new(wire::ALPN, tls, guests.clone()));
-    running.raft.set_guest_protocol(protocol);
+    raft.set_guest_protocol(protocol);
 }
 
 /// Keeps the log hold, the lag and the metrics current.
-async fn observe(running: &Running) {
+async fn observe(dr: &Replication) {
     loop {
         tokio::time::sleep(POLL).await;
-        let Some(served) = running.served() else {
+        let Some(served) = dr.serving.served() else {
             continue;
         };
-        match Box::pin(lag::update(running, &served)).await {
-            Ok(held) => running
+        match Box::pin(lag::update(dr, &served)).await {
+            Ok(held) => dr
                 .log_hold
-                .set(&running.raft, Consumer::Replication, held),
+                .set(&dr.cluster.raft, Consumer::Replication, held),
             Err(error) => tracing::debug!(%error, "reading the secondaries' positions failed"),
         }
-        if let Ok(status) = status::of(running, &served).await {
-            measure::record(&status, running.raft.role().is_ready_leader);
+        if let Ok(status) = status::of(dr, &served).await {
+            measure::record(&status, dr.cluster.raft.role().is_ready_leader);
         }
     }
 }

@@ -11,11 +11,11 @@ use crate::keys::rows::failed;
 /// Half of the time that the secondary waits for the response.
 const CATCH_UP: Duration = Duration::from_millis(1500);
 
-impl Operation<'_> {
+impl Operation {
     /// The point that the secondary must reach: this cluster's demotion, if the secondary keeps up. Otherwise this cluster keeps serving,
     /// and returns a point on no timeline, so that the promotion fails.
     pub(super) async fn end_for_old_secondary(&self, certificate: &str) -> Result<Point, String> {
-        let (raft, links) = (&self.running.raft, &self.running.links);
+        let (raft, links) = (&self.dr.cluster.raft, &self.dr.links);
         let (applied, until) = (raft.state().applied(), Instant::now() + CATCH_UP);
         while !links.secondary(certificate, |it| {
             it.is_connected() && it.confirmed >= applied

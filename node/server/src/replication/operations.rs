@@ -18,15 +18,16 @@ use zeroize::Zeroizing;
 use super::{
     credentials::{self, ActivationToken, fingerprint},
     position, primary_keys,
+    state::Replication,
     state_change::{self, ChangeError},
 };
 use crate::{
+    handles::Served,
     keys::{
         replication::{Authority, KnownSecondary, ReplicationState, Upstream},
         rows::failed,
     },
     process::options::cluster_uuid,
-    shared::{Running, Served, Shared},
 };
 
 /// The keyring holds them all.
@@ -35,9 +36,8 @@ const MAX_OPERATION_TOKENS: usize = 16;
 const MAX_ID: usize = 128;
 
 /// One request on the leader.
-pub(crate) struct Operation<'o> {
-    pub(super) shared: &'o Shared,
-    pub(super) running: Arc<Running>,
+pub(crate) struct Operation {
+    pub(super) dr: Arc<Replication>,
     pub(super) served: Arc<Served>,
     pub(super) deadline: Instant,
 }
@@ -82,14 +82,16 @@ pub(super) fn authority_at(
     Ok(authority)
 }
 
-impl<'o> Operation<'o> {
+impl Operation {
     /// Fails unless this node leads a cluster that can replicate.
-    pub(crate) async fn begin(shared: &'o Shared, deadline: Instant) -> Result<Self, ClusterError> {
-        let running = shared
-            .running()
-            .filter(|running| running.raft.role().is_ready_leader);
-        let running = running.ok_or(ClusterError::NotLeader)?;
-        let served = state_change::served(&running).map_err(ClusterError::Unavailable)?;
+    pub(crate) async fn begin(
+        dr: &Arc<Replication>,
+        deadline: Instant,
+    ) -> Result<Self, ClusterError> {
+        if !dr.cluster.raft.role().is_ready_leader {
+            return Err(ClusterError::NotLeader);
+        }
+        let served = state_change::served(&dr.serving).map_err(ClusterError::Unavailable)?;
         let allowed = Feature::Replication.require(served.core.storage().feature_level());
         allowed.map_err(|refusal| ClusterError::Refused(refusal.to_string()))?;
         served
@@ -98,8 +100,7 @@ impl<'o> Operation<'o> {
             .await
             .map_err(|error| ClusterError::Unavailable(failed(error)))?;
         Ok(Self {
-            shared,
-            running,
+            dr: Arc::clone(dr),
             served,
             deadline,
         })
@@ -116,18 +117,12 @@ impl<'o> Operation<'o> {
             require(state, mode)?;
             decide(state, keyring)
         };
-        Box::pin(state_change::change(
-            self.shared,
-            &self.running,
-            self.deadline,
-            in_mode,
-        ))
-        .await
+        Box::pin(state_change::change(&self.dr, self.deadline, in_mode)).await
     }
 
     pub(crate) async fn enable_primary(&self, cluster_addr: &str) -> Result<(), ClusterError> {
         self.change(DrMode::Disabled, |state, _| {
-            if self.running.bundle.load().config.recovery().shares == 0 {
+            if self.dr.key_store.bundle.load().config.recovery().shares == 0 {
                 let why = "the cluster has no recovery shares, which a promotion needs; generate them at sys/rotate/recovery/init";
                 return Err(why.into());
             }
@@ -158,7 +153,7 @@ impl<'o> Operation<'o> {
     pub(crate) async fn demote(&self) -> Result<(), ClusterError> {
         self.change(DrMode::Primary, |state, _| {
             state.mode = DrMode::Secondary;
-            Ok(vec![position::put_demotion(&self.running.raft)?])
+            Ok(vec![position::put_demotion(&self.dr.cluster.raft)?])
         })
         .await?;
         tracing::warn!("this cluster was demoted to a DR secondary and serves no clients");
@@ -204,8 +199,8 @@ impl<'o> Operation<'o> {
             authority.secondaries.insert(id.clone(), known);
             let upstream = Upstream {
                 secondary_id: id.clone(),
-                primary_id: cluster_uuid(&self.running.cluster_id),
-                addresses: primary_keys::addresses(&self.running, Some(authority))?,
+                primary_id: cluster_uuid(&self.dr.cluster.id),
+                addresses: primary_keys::addresses(&self.dr.cluster.raft, Some(authority))?,
                 is_pinned: false,
                 ca_certificate: authority.ca_certificate.clone(),
                 certificate,

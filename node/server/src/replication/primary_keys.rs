@@ -5,7 +5,7 @@
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_client::address::host_and_port;
 use strongroom_core::ports::RECOVERY_KEY_LEN;
-use strongroom_raft::Op;
+use strongroom_raft::{Op, Raft};
 use strongroom_seal::{
     config::{KeptBy, Recovery, SealConfig, SealKey},
     constant_time_eq,
@@ -16,24 +16,21 @@ use zeroize::Zeroizing;
 
 use super::wire::Keys;
 use crate::{
+    handles::KeyStore,
     keys::{
         bundle::RECOVERY_KEY,
         replication::{Authority, ReplicationState},
         rows::{Change, Rows, failed},
     },
     rotation,
-    shared::{Running, Shared},
 };
 
 /// Where secondaries reach this cluster.
-pub(super) fn addresses(
-    running: &Running,
-    authority: Option<&Authority>,
-) -> Result<Vec<String>, String> {
+pub(super) fn addresses(raft: &Raft, authority: Option<&Authority>) -> Result<Vec<String>, String> {
     if let Some(authority) = authority.filter(|it| !it.cluster_addr.is_empty()) {
         return Ok(vec![host_and_port(&authority.cluster_addr)?]);
     }
-    let members = running.raft.status().members.into_iter();
+    let members = raft.status().members.into_iter();
     let mut addresses: Vec<_> = members.map(|member| member.info.cluster_addr).collect();
     addresses.sort_unstable();
     Ok(addresses)
@@ -41,19 +38,18 @@ pub(super) fn addresses(
 
 /// This cluster's keys for a secondary, and their terms.
 pub(super) async fn export(
-    shared: &Shared,
-    running: &Running,
+    key_store: &KeyStore,
     transit_key: &RootKey,
     addresses: &[String],
 ) -> Result<(Keys, Vec<u32>), String> {
-    let _turn = running.keys_turn.lock().await;
-    let (bundle, _, keyring) = rotation::open_stored(shared, running)
+    let _turn = key_store.turn.lock().await;
+    let (bundle, _, keyring) = rotation::open_stored(&key_store.raft, &key_store.hsm)
         .await
         .map_err(failed)?;
     let state = ReplicationState::of(&keyring).map_err(failed)?;
-    let rows = Rows::read(running)?;
+    let rows = Rows::read(&key_store.raft)?;
     let config = rows.config()?;
-    let record = shared
+    let record = key_store
         .hsm
         .unwrap_core(RECOVERY_KEY, rows.part(RECOVERY_KEY)?)
         .await;
@@ -106,10 +102,10 @@ impl PrimaryKeys {
     pub(super) fn accept(
         mut message: Keys,
         transit_key: RootKey,
-        running: &Running,
+        key_store: &KeyStore,
         state: &ReplicationState,
     ) -> Result<Self, String> {
-        let level = running.bundle.load().config.level();
+        let level = key_store.bundle.load().config.level();
         if message.level > level {
             return Err(format!(
                 "the primary is at feature level {}, and this cluster at {level}; upgrade and finalize this cluster",
@@ -169,8 +165,7 @@ impl PrimaryKeys {
     /// shares unseal it.
     pub(super) async fn recovery_rows(
         &self,
-        shared: &Shared,
-        running: &Running,
+        key_store: &KeyStore,
         rows: &Rows,
     ) -> Result<Vec<(&'static str, Vec<u8>)>, String> {
         let config = rows.config()?;
@@ -181,8 +176,8 @@ impl PrimaryKeys {
             shares: self.message.shares.try_into().map_err(failed)?,
             threshold: self.message.threshold.try_into().map_err(failed)?,
         };
-        let _turn = running.keys_turn.lock().await;
-        let own = shared
+        let _turn = key_store.turn.lock().await;
+        let own = key_store
             .hsm
             .unwrap_core(RECOVERY_KEY, rows.part(RECOVERY_KEY)?)
             .await;
@@ -194,7 +189,7 @@ impl PrimaryKeys {
         let json = config.shared_as(recovery).to_json().map_err(failed)?;
         SealConfig::from_json(&json).map_err(failed)?;
         let version = config.active().map_or(0, |key| key.version);
-        let wrapped = shared
+        let wrapped = key_store
             .hsm
             .wrap_core_by(version, RECOVERY_KEY, &self.recovery_key)
             .await;
@@ -205,13 +200,9 @@ impl PrimaryKeys {
     }
 
     /// [`PrimaryKeys::recovery_rows`] as conditional operations.
-    pub(super) async fn recovery_ops(
-        &self,
-        shared: &Shared,
-        running: &Running,
-    ) -> Result<Vec<Op>, String> {
-        let rows = Rows::read(running)?;
-        let puts = self.recovery_rows(shared, running, &rows).await?;
+    pub(super) async fn recovery_ops(&self, key_store: &KeyStore) -> Result<Vec<Op>, String> {
+        let rows = Rows::read(&key_store.raft)?;
+        let puts = self.recovery_rows(key_store, &rows).await?;
         let checks = puts.iter().map(|(name, _)| *name).collect();
         Ok(rows.ops(Change {
             checks,

@@ -29,7 +29,7 @@ pub(super) enum Primary {
     Unreachable,
 }
 
-impl Operation<'_> {
+impl Operation {
     /// Repeats a request until the primary has executed or refused it, for at most `limit`. Only the response to a probe has a demotion.
     pub(super) async fn ask(
         &self,
@@ -43,7 +43,7 @@ impl Operation<'_> {
         };
         let hello = Hello {
             position: Some(position.clone()),
-            ..dial::hello(self.shared, &self.running, upstream, purpose, state.epoch)
+            ..dial::hello(&self.dr, upstream, purpose, state.epoch)
         };
         let has_connected = AtomicBool::new(false);
         let mut cause = "it did not respond in time, and may have no leader".to_owned();

@@ -20,7 +20,7 @@ use crate::{
     rotation,
 };
 
-impl Operation<'_> {
+impl Operation {
     pub(crate) async fn promote(
         &self,
         cluster_addr: &str,
@@ -95,15 +95,16 @@ impl Operation<'_> {
             ..ReplicationState::default()
         };
         // A full copy may have ended since the request began.
-        let served = served(&self.running)?;
+        let served = served(&self.dr.serving)?;
         rotation::add_term(&served, keyring)?;
         Ok(Vec::new())
     }
 
     /// Promotes a copy of the keyring, so that invalid input or an unavailable seal fails before the primary has stopped.
     async fn rehearse(&self, cluster_addr: &str) -> Result<(), ChangeError> {
-        let _turn = self.running.keys_turn.lock().await;
-        let (_, _, mut keyring) = rotation::open_stored(self.shared, &self.running).await?;
+        let _turn = self.dr.key_store.turn.lock().await;
+        let (_, _, mut keyring) =
+            rotation::open_stored(&self.dr.cluster.raft, &self.dr.host.hsm).await?;
         let mut state = ReplicationState::of(&keyring)?;
         self.make_primary(&mut state, &mut keyring, cluster_addr)
             .map(drop)
@@ -117,7 +118,7 @@ impl Operation<'_> {
             let state = self.served.keys.replication();
             let all = state.authority.iter().flat_map(|it| &it.secondaries);
             let heard_ms = |certificate: &str| {
-                let links = self.running.links.secondaries();
+                let links = self.dr.links.secondaries();
                 links.get(certificate).map_or(0, |link| link.heard_ms)
             };
             let silent: Vec<_> = all

@@ -11,10 +11,10 @@ use strongroom_core::snapshot_auto::Schedule;
 
 use super::{credentials::fingerprint, position::Position};
 use crate::{
-    backup::{retained::REPLACED, scheduled},
+    backup::{retained::REPLACED, scheduled, state::Snapshots},
+    handles::Host,
     keys::{replication::Upstream, rows::failed},
     process::files,
-    shared::{Running, Shared},
 };
 
 /// The file beside the folder [`REPLACED`] with the name of the data that was saved last.
@@ -28,15 +28,15 @@ pub(super) fn name_of(position: Option<&Position>, upstream: &Upstream) -> Strin
     }
 }
 
-pub(super) fn is_saved(shared: &Shared, name: &str) -> Result<bool, String> {
-    let last = files::read_if_there(&shared.config.storage.path, LAST_SAVED);
+pub(super) fn is_saved(host: &Host, name: &str) -> Result<bool, String> {
+    let last = files::read_if_there(&host.config.storage.path, LAST_SAVED);
     let last = last.map_err(|error| format!("reading {LAST_SAVED} failed: {error}"))?;
     Ok(last.is_some_and(|last| last == name.as_bytes()))
 }
 
 /// Saves this cluster's data in a snapshot on this node, and records its [name](name_of).
-pub(super) async fn save(shared: &Shared, running: &Running, name: &str) -> Result<(), String> {
-    let dir = shared.config.storage.path.join(REPLACED);
+pub(super) async fn save(snapshots: &Snapshots, name: &str) -> Result<(), String> {
+    let dir = snapshots.host.config.storage.path.join(REPLACED);
     let schedule = Schedule {
         path_prefix: dir.display().to_string(),
         file_prefix: REPLACED.to_owned(),
@@ -52,10 +52,14 @@ pub(super) async fn save(shared: &Shared, running: &Running, name: &str) -> Resu
             .mode(0o700)
             .create(&dir)
             .map_err(failed)?;
-        let file = Box::pin(scheduled::save_once(shared, running, &schedule)).await;
+        let file = Box::pin(scheduled::save_once(snapshots, &schedule)).await;
         let file = file.map_err(|error| format!("{}: {}", dir.display(), chain(&error)))?;
-        files::write_atomically(&shared.config.storage.path, LAST_SAVED, name.as_bytes())
-            .map_err(failed)?;
+        files::write_atomically(
+            &snapshots.host.config.storage.path,
+            LAST_SAVED,
+            name.as_bytes(),
+        )
+        .map_err(failed)?;
         Ok::<_, String>(file)
     };
     let file = saved

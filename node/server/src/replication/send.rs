@@ -27,14 +27,15 @@ use super::{
     position::{self, Position},
     primary_keys, protection,
     rows::{Layers, LocalKeys, OpenError, key_of, size_of},
+    state::Replication,
     wire::{BATCH_BYTES, Changes, Copied, Down, HEARTBEAT, Point, Rows, Stop},
 };
 use crate::{
+    handles::Served,
     keys::{
         bundle::{KEYRING, RECOVERY_KEY},
         rows::failed,
     },
-    shared::{Running, Served, Shared},
 };
 
 /// How long changes are collected before they are sent.
@@ -63,8 +64,7 @@ struct Sent {
 
 /// See the module's description.
 pub(super) struct Sender<'s> {
-    shared: &'s Shared,
-    running: &'s Running,
+    dr: &'s Replication,
     served: Arc<Served>,
     certificate: &'s str,
     timeline: [u8; 16],
@@ -80,8 +80,7 @@ pub(super) struct Sender<'s> {
 
 impl<'s> Sender<'s> {
     pub(super) fn new(
-        shared: &'s Shared,
-        running: &'s Running,
+        dr: &'s Replication,
         served: Arc<Served>,
         (certificate, timeline): (&'s str, [u8; 16]),
         transit_key: RootKey,
@@ -89,8 +88,7 @@ impl<'s> Sender<'s> {
     ) -> Result<Self, String> {
         Ok(Self {
             local: Arc::new(LocalKeys::new(&served.keys.barrier)?),
-            shared,
-            running,
+            dr,
             served,
             certificate,
             timeline,
@@ -98,7 +96,7 @@ impl<'s> Sender<'s> {
             queue,
             sent: Sent::default(),
             terms: Vec::new(),
-            has_hsm: protection::has_hsm(&running.bundle.load().config),
+            has_hsm: protection::has_hsm(&dr.key_store.bundle.load().config),
         })
     }
 
@@ -127,14 +125,14 @@ impl<'s> Sender<'s> {
 
     /// Checks that what has been read so far may be sent. Returns the cluster's demotion, if it has been demoted.
     async fn check(&self) -> Result<Option<Position>, Stop> {
-        let raft = &self.running.raft;
+        let raft = &self.dr.cluster.raft;
         if !raft.role().is_ready_leader {
             return Err("the leader has changed".into());
         }
         self.served.keys.catch_up().await.map_err(failed)?;
         let state = self.served.keys.replication();
         known(&state, self.certificate)?;
-        dial::check_seal(self.running, self.has_hsm)?;
+        dial::check_seal(&self.dr.key_store, self.has_hsm)?;
         let demotion = position::demotion(raft, &state).await;
         if !self.served.is_on(&raft.state()) || raft.state().timeline() != self.timeline {
             return Err("a restore has replaced the data".into());
@@ -143,7 +141,7 @@ impl<'s> Sender<'s> {
     }
 
     async fn current_keys(&self) -> Result<Sent, Stop> {
-        let raft = &self.running.raft;
+        let raft = &self.dr.cluster.raft;
         let state = self.served.keys.replication();
         Ok(Sent {
             keyring_at: raft.mod_index(&core_key(KEYRING)).await.map_err(failed)?,
@@ -155,7 +153,7 @@ impl<'s> Sender<'s> {
                 .mod_index(&core_key(SEAL_CONFIG))
                 .await
                 .map_err(failed)?,
-            addresses: primary_keys::addresses(self.running, state.authority.as_ref())?,
+            addresses: primary_keys::addresses(&self.dr.cluster.raft, state.authority.as_ref())?,
         })
     }
 
@@ -165,12 +163,8 @@ impl<'s> Sender<'s> {
         if current == self.sent {
             return Ok(());
         }
-        let export = primary_keys::export(
-            self.shared,
-            self.running,
-            &self.transit_key,
-            &current.addresses,
-        );
+        let export =
+            primary_keys::export(&self.dr.key_store, &self.transit_key, &current.addresses);
         let (keys, terms) = Box::pin(export).await?;
         self.check().await?;
         (self.sent, self.terms) = (current, terms);
@@ -178,7 +172,7 @@ impl<'s> Sender<'s> {
     }
 
     async fn changes(&mut self, mut after: u64) -> Result<(), Stop> {
-        let raft = &self.running.raft;
+        let raft = &self.dr.cluster.raft;
         let mut sent_at: Option<Instant> = None;
         loop {
             let (now_ms, applied) = (clock::now_ms(), raft.state().applied());
@@ -278,8 +272,8 @@ impl<'s> Sender<'s> {
 
     async fn full_copy(&mut self) -> Result<(), Stop> {
         self.keys().await?;
-        let state = self.running.raft.state();
-        let (applied, links) = (state.applied(), &self.running.links);
+        let state = self.dr.cluster.raft.state();
+        let (applied, links) = (state.applied(), &self.dr.links);
         links.secondary(self.certificate, |link| link.copied_at = applied);
         let checkpoint = tokio::task::spawn_blocking(move || state.checkpoint()).await;
         let checkpoint = checkpoint.map_err(failed)?.map_err(failed)?;

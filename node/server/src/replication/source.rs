@@ -21,14 +21,12 @@ use super::{
     position::{self, Position, Relation},
     protection,
     send::{self, Sender},
+    state::Replication,
     state_change::{change, served},
     takeover,
     wire::{self, Ack, Down, DownMessage, HEARTBEAT, Hello, Purpose, Stop, Welcome},
 };
-use crate::{
-    keys::rows::failed,
-    shared::{Running, Shared},
-};
+use crate::keys::rows::failed;
 
 /// For each step before the data flows.
 const STEP: Duration = Duration::from_secs(10);
@@ -43,7 +41,7 @@ const QUEUE: usize = 2;
 type Connection = wire::Connection<PeerStream>;
 
 /// Serves one connection to its end.
-pub(super) async fn serve(shared: Arc<Shared>, running: Arc<Running>, stream: PeerStream) {
+pub(super) async fn serve(dr: Arc<Replication>, stream: PeerStream) {
     let presented = stream
         .get_ref()
         .1
@@ -59,16 +57,8 @@ pub(super) async fn serve(shared: Arc<Shared>, running: Arc<Running>, stream: Pe
     // Any node takes the report of a promotion: the address that the promoted cluster has may not be the leader's.
     // A probe must get its response during an election too.
     let for_any_node = [Purpose::Promoted, Purpose::Probe].map(i32::from);
-    let last = if running.raft.role().is_ready_leader || for_any_node.contains(&hello.purpose) {
-        match Box::pin(respond(
-            &shared,
-            &running,
-            &certificate,
-            &hello,
-            &mut connection,
-        ))
-        .await
-        {
+    let last = if dr.cluster.raft.role().is_ready_leader || for_any_node.contains(&hello.purpose) {
+        match Box::pin(respond(&dr, &certificate, &hello, &mut connection)).await {
             Ok(Some(welcome)) => Down::Welcome(welcome),
             Ok(None) => return,
             Err(stop) => {
@@ -85,13 +75,12 @@ pub(super) async fn serve(shared: Arc<Shared>, running: Arc<Running>, stream: Pe
 
 /// `None`: the session is over.
 async fn respond(
-    shared: &Shared,
-    running: &Running,
+    dr: &Arc<Replication>,
     certificate: &str,
     hello: &Hello,
     connection: &mut Connection,
 ) -> Result<Option<Welcome>, Stop> {
-    let served = served(running)?;
+    let served = served(&dr.serving)?;
     let current = served.core.storage().linearize(Instant::now() + STEP).await;
     current.map_err(failed)?;
     served.keys.catch_up().await.map_err(failed)?;
@@ -109,11 +98,9 @@ async fn respond(
         return Err(Stop::Refused(USED.to_owned()));
     }
     let seal = protection::reported(hello);
-    running
-        .links
-        .secondary(certificate, |link| link.seal = seal);
+    dr.links.secondary(certificate, |link| link.seal = seal);
     if matches!(purpose, Purpose::Activate | Purpose::Replicate) && !known.allow_without_hsm {
-        let config = &running.bundle.load().config;
+        let config = &dr.key_store.bundle.load().config;
         protection::check(seal, protection::of(config), purpose, config.level()).map_err(
             |why| {
                 Stop::Refused(format!(
@@ -124,11 +111,9 @@ async fn respond(
     }
     let deadline = Instant::now() + STEP;
     match purpose {
-        Purpose::Activate if is_new => {
-            activate(shared, running, (id, certificate), hello, deadline)
-                .await
-                .map_err(stopped)?
-        }
+        Purpose::Activate if is_new => activate(dr, (id, certificate), hello, deadline)
+            .await
+            .map_err(stopped)?,
         // The response to its first attempt was lost.
         Purpose::Activate => {}
         // Never a refusal: the promoted cluster must keep reporting that this one serves clients.
@@ -136,16 +121,16 @@ async fn respond(
             // This cluster's own epoch is recorded only for a promotion that has not happened yet.
             let is_rival = hello.epoch == state.epoch && hello.position.is_none();
             let epoch = hello.epoch.saturating_add(is_rival.into());
-            takeover::report(shared, running, epoch, deadline).await?;
+            takeover::report(dr, epoch, deadline).await?;
         }
         Purpose::Resume => {
-            let operation = Operation::begin(shared, deadline).await.map_err(stopped)?;
+            let operation = Operation::begin(dr, deadline).await.map_err(stopped)?;
             operation.resume(hello.epoch).await.map_err(stopped)?;
         }
         Purpose::Probe => {
-            let demotion = match position::demotion(&running.raft, &state).await? {
+            let demotion = match position::demotion(&dr.cluster.raft, &state).await? {
                 None if hello.position.is_none() => {
-                    let operation = Operation::begin(shared, deadline).await.map_err(failed)?;
+                    let operation = Operation::begin(dr, deadline).await.map_err(failed)?;
                     Some(operation.end_for_old_secondary(certificate).await?)
                 }
                 demotion => demotion.map(|position| position.point),
@@ -156,7 +141,7 @@ async fn respond(
             }));
         }
         Purpose::Replicate => {
-            replicate(shared, running, (id, certificate), hello, connection).await?;
+            replicate(dr, (id, certificate), hello, connection).await?;
             return Ok(None);
         }
     }
@@ -176,14 +161,13 @@ fn stopped(error: ClusterError) -> Stop {
 
 /// Binds the certificate to the secret of the first cluster that presents it.
 async fn activate(
-    shared: &Shared,
-    running: &Running,
+    dr: &Replication,
     (id, certificate): (&str, &str),
     hello: &Hello,
     deadline: Instant,
 ) -> Result<(), ClusterError> {
     let secret = fingerprint(&hello.secret);
-    change(shared, running, deadline, |state, _| {
+    change(dr, deadline, |state, _| {
         let known = state
             .authority
             .as_mut()
@@ -209,20 +193,19 @@ async fn activate(
 }
 
 async fn replicate(
-    shared: &Shared,
-    running: &Running,
+    dr: &Replication,
     (id, certificate): (&str, &str),
     hello: &Hello,
     connection: &mut Connection,
 ) -> Result<(), Stop> {
-    let served = served(running)?;
-    let timeline = running.raft.state().timeline();
-    let fork = Position::load(&running.raft).await?;
-    let head = send::head(timeline, running.raft.state().applied());
+    let served = served(&dr.serving)?;
+    let timeline = dr.cluster.raft.state().timeline();
+    let fork = Position::load(&dr.cluster.raft).await?;
+    let head = send::head(timeline, dr.cluster.raft.state().applied());
     let mut relation = position::relate(hello.position.as_ref(), &head, fork.as_ref());
     if let Some(theirs) = &hello.position
         && theirs.timeline == head.timeline
-        && (theirs.index > head.index || position::is_rewritten(&running.raft, theirs).await)
+        && (theirs.index > head.index || position::is_rewritten(&dr.cluster.raft, theirs).await)
     {
         tracing::warn!(
             secondary = id,
@@ -235,7 +218,7 @@ async fn replicate(
         Relation::Behind | Relation::Diverged => None,
     };
     let welcome = Down::Welcome(Welcome {
-        node: Some(own_addresses(shared)),
+        node: Some(own_addresses(&dr.host)),
         is_full_copy: after.is_none(),
         has_diverged: relation == Relation::Diverged,
         ..Welcome::default()
@@ -246,7 +229,7 @@ async fn replicate(
 
     let session = CancellationToken::new();
     let _ends = session.clone().drop_guard();
-    running.links.secondary(certificate, |link| {
+    dr.links.secondary(certificate, |link| {
         link.enter(timeline);
         link.node = hello.node.clone().unwrap_or_default();
         link.heard_ms = clock::now_ms();
@@ -262,12 +245,12 @@ async fn replicate(
     );
     let (queue, queued) = mpsc::channel(QUEUE);
     let key = transit_key(connection)?;
-    let sender = Sender::new(shared, running, served, (certificate, timeline), key, queue)?;
+    let sender = Sender::new(dr, served, (certificate, timeline), key, queue)?;
     if after.is_none() {
         measure::full_copy();
     }
     let carried = carry(
-        running,
+        dr,
         certificate,
         connection,
         Box::pin(sender.run(after)),
@@ -288,7 +271,7 @@ fn transit_key(connection: &Connection) -> Result<RootKey, String> {
 
 /// Writes what `produce` queues and reads the acknowledgments, until either fails. Returns why.
 async fn carry(
-    running: &Running,
+    dr: &Replication,
     certificate: &str,
     connection: &mut Connection,
     produce: impl Future<Output = ()>,
@@ -309,7 +292,7 @@ async fn carry(
     let read = async {
         loop {
             match wire::receive::<Ack>(&mut acks, SILENCE).await {
-                Ok(ack) => running.links.secondary(certificate, |link| {
+                Ok(ack) => dr.links.secondary(certificate, |link| {
                     link.heard_ms = clock::now_ms();
                     link.confirmed = link.confirmed.max(ack.index);
                 }),

@@ -11,10 +11,11 @@ use strongroom_core::{
 use strongroom_raft::Op;
 use strongroom_seal::keyring::Keyring;
 
+use super::state::Replication;
 use crate::{
+    handles::{Served, Serving},
     keys::replication::ReplicationState,
     rotation::{self, WrappedBy},
-    shared::{Running, Served, Shared},
 };
 
 /// Attempts while others keep changing the keyring.
@@ -59,16 +60,15 @@ impl From<ChangeError> for ClusterError {
 }
 
 /// This node's core and keys.
-pub(super) fn served(running: &Running) -> Result<Arc<Served>, String> {
-    let served = running.served();
+pub(super) fn served(serving: &Serving) -> Result<Arc<Served>, String> {
+    let served = serving.served();
     served.ok_or_else(|| "the data has just been replaced; try again".to_owned())
 }
 
 /// Has `decide` change the stored state and keyring, in one command with the operations that it returns. Only the leader can. When it
 /// returns, this node uses the new state.
 pub(super) async fn change(
-    shared: &Shared,
-    running: &Running,
+    dr: &Replication,
     deadline: Instant,
     mut decide: impl FnMut(&mut ReplicationState, &mut Keyring) -> Result<Vec<Op>, ChangeError> + Send,
 ) -> Result<(), ClusterError> {
@@ -86,10 +86,13 @@ pub(super) async fn change(
         Ok((ops, by))
     };
     for _ in 0..ATTEMPTS {
-        let served = served(running).map_err(ClusterError::Unavailable)?;
+        let served = served(&dr.serving).map_err(ClusterError::Unavailable)?;
         let id = RequestId::random();
         match Box::pin(rotation::change_keyring_with(
-            shared, running, &id, deadline, &mut edit,
+            &dr.key_store,
+            &id,
+            deadline,
+            &mut edit,
         ))
         .await
         {
@@ -101,7 +104,7 @@ pub(super) async fn change(
                 "the change was made, but this node does not use it yet: {error}"
             ))
         })?;
-        running.links.changed.notify_one();
+        dr.links.changed.notify_one();
         return Ok(());
     }
     Err(ClusterError::Unavailable(

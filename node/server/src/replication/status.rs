@@ -9,16 +9,17 @@ use super::{
     links::Uplink,
     position::{self, Position},
     protection,
+    state::Replication,
     state_change::served,
     wire::{Addresses, HEARTBEAT},
 };
 use crate::{
+    handles::Served,
     keys::{
         replication::{Authority, Upstream},
         rows::failed,
     },
     net::member_call,
-    shared::{Running, Served},
 };
 
 /// The name of the call between members.
@@ -28,15 +29,15 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 const SILENT_MS: u64 = 10_000;
 
 /// The leader's status, or this node's if the leader does not respond.
-pub(crate) async fn current(running: &Running) -> Option<DrStatus> {
-    let role = running.raft.role();
+pub(crate) async fn current(dr: &Replication) -> Option<DrStatus> {
+    let role = dr.cluster.raft.role();
     let mut failure = None;
     if !role.is_ready_leader {
         let deadline = Instant::now() + LEADER_TIMEOUT;
         let ask = async {
-            let leader = role.leader.filter(|leader| *leader != running.raft_id)?;
-            let _one = running.links.asking.lock().await;
-            member_call::call(&running.forwarder, leader, CALL, &(), deadline)
+            let leader = role.leader.filter(|leader| *leader != dr.cluster.raft_id)?;
+            let _one = dr.links.asking.lock().await;
+            member_call::call(&dr.cluster.forwarder, leader, CALL, &(), deadline)
                 .await
                 .ok()
         };
@@ -49,11 +50,11 @@ pub(crate) async fn current(running: &Running) -> Option<DrStatus> {
             }
         }
     }
-    let mut status = match local(running).await {
+    let mut status = match local(dr).await {
         Ok(status) => status,
         Err(why) => {
             let mut status = DrStatus::default();
-            (status.mode, status.last_error) = (running.served()?.keys.dr_role().mode, why);
+            (status.mode, status.last_error) = (dr.serving.served()?.keys.dr_role().mode, why);
             status
         }
     };
@@ -62,13 +63,13 @@ pub(crate) async fn current(running: &Running) -> Option<DrStatus> {
 }
 
 /// This node's status.
-pub(crate) async fn local(running: &Running) -> Result<DrStatus, String> {
-    let served = served(running)?;
+pub(crate) async fn local(dr: &Replication) -> Result<DrStatus, String> {
+    let served = served(&dr.serving)?;
     served.keys.catch_up().await.map_err(failed)?;
-    of(running, &served).await
+    of(dr, &served).await
 }
 
-pub(super) async fn of(running: &Running, served: &Served) -> Result<DrStatus, String> {
+pub(super) async fn of(dr: &Replication, served: &Served) -> Result<DrStatus, String> {
     let state = served.keys.replication();
     let mut status = DrStatus::default();
     if state.mode == DrMode::Disabled {
@@ -77,20 +78,20 @@ pub(super) async fn of(running: &Running, served: &Served) -> Result<DrStatus, S
     status.mode = state.mode;
     status.cluster_id.clone_from(&state.set_id);
     status.epoch = state.epoch;
-    status.seal_protection = protection::of(&running.bundle.load().config);
-    status.last_wal = running.raft.state().applied();
+    status.seal_protection = protection::of(&dr.key_store.bundle.load().config);
+    status.last_wal = dr.cluster.raft.state().applied();
     status.former_primary_unconfirmed = state.former.is_some();
     if let Some(authority) = &state.authority {
-        add_secondaries(&mut status, running, authority);
+        add_secondaries(&mut status, dr, authority);
     }
     if !state.is_secondary() {
         status.state = DrState::Running;
         return Ok(status);
     }
     // Before the position, which must be at least as new as the state that is reported.
-    let link = running.links.primary().clone();
-    let position = Position::load(&running.raft).await?;
-    status.superseded = position::is_superseded(&running.raft, &state, position.as_ref());
+    let link = dr.links.primary().clone();
+    let position = Position::load(&dr.cluster.raft).await?;
+    status.superseded = position::is_superseded(&dr.cluster.raft, &state, position.as_ref());
     if let Some(position) = &position {
         status.promotable = !status.superseded;
         status.last_remote_wal = position.point.index;
@@ -118,13 +119,13 @@ fn peer(node: Addresses, is_connected: bool, heard_ms: u64) -> DrPeer {
     peer
 }
 
-fn add_secondaries(status: &mut DrStatus, running: &Running, authority: &Authority) {
+fn add_secondaries(status: &mut DrStatus, dr: &Replication, authority: &Authority) {
     let now = clock::now_ms();
     status
         .primary_cluster_addr
         .clone_from(&authority.cluster_addr);
     for (id, known) in &authority.secondaries {
-        let link = running
+        let link = dr
             .links
             .secondaries()
             .get(&known.certificate)

@@ -10,6 +10,7 @@ use strongroom_core::ports::replication::DrMode;
 
 use super::{
     dial, position,
+    state::Replication,
     state_change::{change, served},
     wire::{Purpose, Stop},
 };
@@ -19,7 +20,6 @@ use crate::{
         rows::{STEP, failed},
     },
     net::member_call,
-    shared::{Running, Shared},
 };
 
 /// The name of the call between members.
@@ -29,9 +29,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(super) const RETRY_PERIOD_MS: u64 = 90 * 24 * 3600 * 1000;
 
 /// On the promoted cluster's leader; runs until the former primary has responded.
-pub(super) async fn announce(shared: Arc<Shared>, running: Arc<Running>, upstream: Upstream) {
+pub(super) async fn announce(dr: Arc<Replication>, upstream: Upstream) {
     let mut last_why = String::new();
-    while let Err(why) = Box::pin(attempt(&shared, &running, &upstream)).await {
+    while let Err(why) = Box::pin(attempt(&dr, &upstream)).await {
         if why != last_why {
             tracing::warn!(
                 "the former DR primary has not been told of the promotion, and may still serve clients: {why}"
@@ -42,10 +42,10 @@ pub(super) async fn announce(shared: Arc<Shared>, running: Arc<Running>, upstrea
     }
 }
 
-async fn attempt(shared: &Shared, running: &Running, upstream: &Upstream) -> Result<(), String> {
-    let state = served(running)?.keys.replication();
+async fn attempt(dr: &Replication, upstream: &Upstream) -> Result<(), String> {
+    let state = served(&dr.serving)?.keys.replication();
     let until_ms = state.former.as_ref().map_or(0, |former| former.until_ms);
-    let hello = dial::hello(shared, running, upstream, Purpose::Promoted, state.epoch);
+    let hello = dial::hello(dr, upstream, Purpose::Promoted, state.epoch);
     match dial::dial(upstream, &hello).await {
         Ok(_) => tracing::info!("the former DR primary has stopped serving clients"),
         Err(Stop::Failed(why)) if clock::now_ms() < until_ms => return Err(why),
@@ -54,7 +54,7 @@ async fn attempt(shared: &Shared, running: &Running, upstream: &Upstream) -> Res
             stop.why()
         ),
     }
-    let forgotten = change(shared, running, Instant::now() + STEP, |state, _| {
+    let forgotten = change(dr, Instant::now() + STEP, |state, _| {
         drop(
             state
                 .former
@@ -66,33 +66,25 @@ async fn attempt(shared: &Shared, running: &Running, upstream: &Upstream) -> Res
 }
 
 /// On any node of the former primary: has its leader [`step_aside`].
-pub(super) async fn report(
-    shared: &Shared,
-    running: &Running,
-    epoch: u64,
-    deadline: Instant,
-) -> Result<(), String> {
-    match running
+pub(super) async fn report(dr: &Replication, epoch: u64, deadline: Instant) -> Result<(), String> {
+    match dr
+        .cluster
         .raft
         .role()
         .leader
-        .filter(|leader| *leader != running.raft_id)
+        .filter(|leader| *leader != dr.cluster.raft_id)
     {
-        Some(leader) => member_call::call(&running.forwarder, leader, CALL, &epoch, deadline)
+        Some(leader) => member_call::call(&dr.cluster.forwarder, leader, CALL, &epoch, deadline)
             .await
             .map_err(failed),
-        None => step_aside(shared, running, epoch).await,
+        None => step_aside(dr, epoch).await,
     }
 }
 
 /// On the former primary's leader: one of its secondaries has been promoted at `epoch`.
-pub(crate) async fn step_aside(
-    shared: &Shared,
-    running: &Running,
-    epoch: u64,
-) -> Result<(), String> {
+pub(crate) async fn step_aside(dr: &Replication, epoch: u64) -> Result<(), String> {
     let mut was_primary = false;
-    change(shared, running, Instant::now() + STEP, |state, _| {
+    change(dr, Instant::now() + STEP, |state, _| {
         if state.authority.is_none() {
             return Ok(Vec::new());
         } else if epoch < state.epoch && !state.is_secondary() {
@@ -106,7 +98,7 @@ pub(crate) async fn step_aside(
         was_primary = std::mem::replace(&mut state.mode, DrMode::Secondary) == DrMode::Primary;
         Ok(Vec::from_iter(
             was_primary
-                .then(|| position::put_demotion(&running.raft))
+                .then(|| position::put_demotion(&dr.cluster.raft))
                 .transpose()?,
         ))
     })

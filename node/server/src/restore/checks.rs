@@ -11,19 +11,20 @@ use strongroom_raft::{Expect, Op};
 use strongroom_seal::{barrier::core_key, config::SealConfig, hsm::Hsm, keyring::Keyring};
 
 use super::{
-    key_proof::{self, ProofRequest},
+    key_proof::{self, ProofRequest, Prover},
     member_proofs::{self, Allowance, MemberProof},
+    state::Restores,
 };
 use crate::{
     cluster::{
         candidate::Candidate,
         snapshot_error::{bad, unavailable},
     },
+    handles::{Host, KeyStore},
     keys::{
         bundle::{KEYRING, SealBundle},
         replication::ReplicationState,
     },
-    shared::{Running, Shared},
 };
 
 /// A snapshot that the members can open.
@@ -41,36 +42,54 @@ pub(crate) struct Checked {
 
 /// Has every member prove that it opens the snapshot as it would be committed now. Only on the leader.
 pub(crate) async fn in_cluster(
-    shared: &Shared,
-    running: &Running,
+    restores: &Restores,
     candidate: &Candidate,
     force: bool,
 ) -> Result<Checked, SnapshotError> {
-    let (conditions, current, mut own_keyring) = current_keys(shared, running).await?;
+    let (conditions, current, mut own_keyring) =
+        current_keys(&restores.prover.host, &restores.key_store).await?;
     check_replication(&own_keyring, candidate)?;
     let needs = candidate.wrappings();
-    let hsm = match key_proof::prove(shared, &candidate.bundle, &needs).await {
+    let hsm = match key_proof::prove(&restores.prover, &candidate.bundle, &needs).await {
         Ok(hsm) => hsm,
         Err(failures) => {
             // The others are asked all the same: the operator learns of every node at once.
             let request = request(&candidate.bundle, candidate)?;
-            let mut members = member_proofs::ask(running, &request, &failures).await;
-            if members.iter().all(|one| one.raft_id != running.raft_id) {
-                members.push(MemberProof::alone(&shared.config.storage.node_id, failures));
+            let mut members = member_proofs::ask(&restores.cluster, &request, &failures).await;
+            if members
+                .iter()
+                .all(|one| one.raft_id != restores.cluster.raft_id)
+            {
+                members.push(MemberProof::alone(
+                    &restores.prover.host.config.storage.node_id,
+                    failures,
+                ));
             }
             let refusal = member_proofs::refusal(&members);
-            return Err(mention_other_seal(shared, candidate, force, refusal));
+            return Err(mention_other_seal(
+                &restores.prover.host,
+                candidate,
+                force,
+                refusal,
+            ));
         }
     };
     if !force {
-        let is_own_key = shared.hsm.shares_keys_of(&hsm, &candidate.whole.sealed);
-        let verifier = if is_own_key { &hsm } else { &shared.hsm };
+        let is_own_key = restores
+            .key_store
+            .hsm
+            .shares_keys_of(&hsm, &candidate.whole.sealed);
+        let verifier = if is_own_key {
+            &hsm
+        } else {
+            &restores.key_store.hsm
+        };
         candidate.check_seal(verifier).await?;
     }
     let revocation = revoke_foreign_secondaries(&mut own_keyring, candidate, &hsm).await?;
     let keyring = candidate.wrap_keyring(&hsm, &own_keyring).await?;
     let request = request(&candidate.bundle_with(&keyring), candidate)?;
-    let members = member_proofs::ask(running, &request, &[]).await;
+    let members = member_proofs::ask(&restores.cluster, &request, &[]).await;
     let allowance = Allowance {
         force,
         needs_only_active_key: needs_only_active_key(candidate, &current),
@@ -134,17 +153,22 @@ async fn revoke_foreign_secondaries(
 
 /// Has a node that is in no cluster prove that it opens the snapshot. Returns a handle that works by the snapshot's keys.
 pub(crate) async fn on_empty_node(
-    shared: &Shared,
+    prover: &Prover,
     candidate: &Candidate,
     options: RestoreOptions,
 ) -> Result<(Hsm, SnapshotReport), SnapshotError> {
-    let alone = |failures| [MemberProof::alone(&shared.config.storage.node_id, failures)];
+    let alone = |failures| {
+        [MemberProof::alone(
+            &prover.host.config.storage.node_id,
+            failures,
+        )]
+    };
     let (bundle, mut warnings) = (&candidate.bundle, Vec::new());
-    let hsm = match key_proof::prove(shared, bundle, &candidate.wrappings()).await {
+    let hsm = match key_proof::prove(prover, bundle, &candidate.wrappings()).await {
         Ok(hsm) => hsm,
         Err(failures) => {
             let refusal = member_proofs::refusal(&alone(failures));
-            let Ok(hsm) = key_proof::prove(shared, bundle, &candidate.core_wrappings()).await
+            let Ok(hsm) = key_proof::prove(prover, bundle, &candidate.core_wrappings()).await
             else {
                 return Err(refusal);
             };
@@ -178,11 +202,11 @@ fn seal_warning(hsm: &Hsm, config: &SealConfig) -> Option<String> {
 
 /// The cluster's seal configuration and keyring, and the conditions that they are unchanged.
 async fn current_keys(
-    shared: &Shared,
-    running: &Running,
+    host: &Host,
+    key_store: &KeyStore,
 ) -> Result<(Vec<Op>, SealConfig, Keyring), SnapshotError> {
-    let _turn = running.keys_turn.lock().await;
-    let state = running.raft.state();
+    let _turn = key_store.turn.lock().await;
+    let state = key_store.raft.state();
     // Before the keys are read: a change in between fails the conditions.
     let mut conditions = Vec::new();
     for name in [SEAL_CONFIG, KEYRING] {
@@ -196,10 +220,10 @@ async fn current_keys(
     let bundle = SealBundle::from_state(&state).map_err(|error| unavailable(chain(&error)))?;
     let bundle =
         bundle.ok_or_else(|| unavailable("the keys are missing from storage".to_owned()))?;
-    let keyring = bundle.open(&shared.hsm).await.map_err(|error| {
+    let keyring = bundle.open(&host.hsm).await.map_err(|error| {
         unavailable(format!(
             "node {} cannot open the cluster's current keys, so nothing was changed: {}",
-            shared.config.storage.node_id,
+            host.config.storage.node_id,
             chain(&error)
         ))
     })?;
@@ -215,13 +239,13 @@ fn request(bundle: &SealBundle, candidate: &Candidate) -> Result<ProofRequest, S
 
 /// Vault's clients recognize a snapshot of another cluster by these words.
 fn mention_other_seal(
-    shared: &Shared,
+    host: &Host,
     candidate: &Candidate,
     force: bool,
     refusal: SnapshotError,
 ) -> SnapshotError {
     let mut parts = candidate.bundle.config.active_parts();
-    let is_foreign = !parts.any(|part| shared.hsm.has_on_record(part));
+    let is_foreign = !parts.any(|part| host.hsm.has_on_record(part));
     if force || !is_foreign || !matches!(refusal, SnapshotError::BadSnapshot(_)) {
         return refusal;
     }

@@ -6,7 +6,7 @@
 //! - The keys that the node serves by are not touched, and no request waits.
 //! - A response holds nothing that was decrypted, and only the root key and the keyring are decrypted, at their own paths.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use strongroom_base::errors::chain;
@@ -19,13 +19,13 @@ use strongroom_seal::{
 };
 
 use crate::{
-    cluster::candidate::is_transient,
+    cluster::{candidate::is_transient, staging::Restorer},
+    handles::Host,
     keys::{
         bundle::{OpenKeyringError, SealBundle},
         seals::hsm_config,
     },
     process::hsm_helper,
-    shared::Shared,
 };
 
 /// Name of the call between members.
@@ -37,6 +37,14 @@ const GIVE_UNSEAL_KEYS: &str = "this node does not have the unseal keys that wer
     `operator unseal` within an hour, and restore again";
 const NEEDS_OPERATORS: &str = "it requires unseal keys or break-glass shares that this node has not received for its configuration; \
     restore into an empty node, which asks for them";
+
+/// What a node needs for a proof, with or without a cluster.
+pub(crate) struct Prover {
+    pub(crate) host: Arc<Host>,
+    pub(crate) restorer: Arc<Restorer>,
+    /// Only an unsealed node takes a snapshot's unseal keys beside its own.
+    pub(crate) is_unsealed: bool,
+}
 
 /// What the leader sends.
 #[derive(Serialize, Deserialize)]
@@ -69,11 +77,11 @@ pub(crate) fn is_disabled() -> bool {
 
 /// Handles the leader's call.
 pub(crate) async fn respond(
-    shared: &Shared,
+    prover: &Prover,
     request: ProofRequest,
 ) -> Result<ProofResponse, String> {
     let failures = match SealBundle::parse(request.bundle.as_bytes()) {
-        Ok(bundle) => prove(shared, &bundle, &request.needs).await.err(),
+        Ok(bundle) => prove(prover, &bundle, &request.needs).await.err(),
         Err(error) => Some(vec![ProofFailure {
             message: format!("the snapshot's seal data: {}", chain(&error)),
             is_transient: false,
@@ -86,13 +94,13 @@ pub(crate) async fn respond(
 
 /// Opens `bundle` and the keys of `needs` as at a cold start. Returns a handle that works by the snapshot's keys.
 pub(crate) async fn prove(
-    shared: &Shared,
+    prover: &Prover,
     bundle: &SealBundle,
     needs: &[Wrapping],
 ) -> Result<Hsm, Vec<ProofFailure>> {
     let proof = async {
-        let _alone = shared.restorer.proofs.lock().await;
-        let hsm = open(shared, &bundle.config, needs).await?;
+        let _alone = prover.restorer.proofs.lock().await;
+        let hsm = open(prover, &bundle.config, needs).await?;
         match bundle.try_open(&hsm).await {
             Ok(()) => Ok(hsm),
             Err(error) => Err(vec![keyring_failure(&error)]),
@@ -104,38 +112,38 @@ pub(crate) async fn prove(
 
 /// As [`prove`], without a keyring.
 pub(crate) async fn open_keys(
-    shared: &Shared,
+    prover: &Prover,
     config: &SealConfig,
     needs: &[Wrapping],
 ) -> Result<Hsm, Vec<ProofFailure>> {
     let opened = async {
-        let _alone = shared.restorer.proofs.lock().await;
-        open(shared, config, needs).await
+        let _alone = prover.restorer.proofs.lock().await;
+        open(prover, config, needs).await
     };
     let opened = tokio::time::timeout(TIMEOUT, Box::pin(opened)).await;
     opened.unwrap_or_else(|_| Err(vec![keyring_failure(&HsmError::Timeout.into())]))
 }
 
 async fn open(
-    shared: &Shared,
+    prover: &Prover,
     config: &SealConfig,
     needs: &[Wrapping],
 ) -> Result<Hsm, Vec<ProofFailure>> {
     if is_disabled() {
-        let opened = shared.hsm.open_warm(config).await;
+        let opened = prover.host.hsm.open_warm(config).await;
         return opened.map_err(|error| vec![keyring_failure(&error.into())]);
     }
-    let reconnect = |name: &str| isolated(shared, name);
-    let failures = match shared.hsm.open_cold(config, needs, &reconnect).await {
+    let reconnect = |name: &str| isolated(&prover.host, name);
+    let failures = match prover.host.hsm.open_cold(config, needs, &reconnect).await {
         Ok(hsm) => return Ok(hsm),
         Err(failures) => failures,
     };
     let is_locked = |failure: &KeyFailure| failure.error == HsmError::Locked;
-    let takes_unseal_keys = shared.config.seal.is_opened_by_hand()
-        && shared.running().is_some()
-        && shared.hsm.awaits_break_glass(config).is_none();
+    let takes_unseal_keys = prover.host.config.seal.is_opened_by_hand()
+        && prover.is_unsealed
+        && prover.host.hsm.awaits_break_glass(config).is_none();
     if takes_unseal_keys && failures.iter().any(is_locked) {
-        shared.restorer.unseal_keys.request(config);
+        prover.restorer.unseal_keys.request(config);
     }
     let describe = |failure: &KeyFailure| ProofFailure {
         message: match (is_locked(failure), takes_unseal_keys) {
@@ -149,16 +157,16 @@ async fn open(
 }
 
 /// The configuration of the HSM with this seal name, for a short-lived helper process.
-fn isolated(shared: &Shared, name: &str) -> Option<HsmConfig> {
-    let seals = shared.seals.borrow();
+fn isolated(host: &Host, name: &str) -> Option<HsmConfig> {
+    let seals = host.seals.borrow();
     let Seal::Pkcs11(seal) = &seals.named().find(|named| named.name == name)?.seal else {
         return None;
     };
-    let mut hsm = hsm_config(seal, &shared.config);
+    let mut hsm = hsm_config(seal, &host.config);
     hsm.max_parallel = 1;
     hsm.gives_entropy = false;
     hsm.helper
-        .get_or_insert_with(|| hsm_helper::command(&shared.config, hsm_helper::DEFAULT_MEMORY));
+        .get_or_insert_with(|| hsm_helper::command(&host.config, hsm_helper::DEFAULT_MEMORY));
     Some(hsm)
 }
 

@@ -19,8 +19,8 @@ use strongroom_raft::MemberStatus;
 use super::key_proof::{self, ProofFailure, ProofRequest, ProofResponse};
 use crate::{
     cluster::snapshot_error::{bad, unavailable},
+    handles::Cluster,
     net::member_call::{self, CallError},
-    shared::Running,
 };
 
 /// Added to a member's own timeout, so that its response arrives first.
@@ -85,15 +85,15 @@ impl MemberProof {
 
 /// Asks all other members, learners included, in parallel. `own`: the failures of this node.
 pub(crate) async fn ask(
-    running: &Running,
+    cluster: &Cluster,
     request: &ProofRequest,
     own: &[ProofFailure],
 ) -> Vec<MemberProof> {
     tracing::info!("asking the members whether they can open a snapshot's keys");
     let deadline = Instant::now() + key_proof::TIMEOUT + NETWORK;
     let ask = |member: MemberStatus| async move {
-        let (forwarder, raft_id) = (&running.forwarder, member.raft_id);
-        let outcome = if raft_id == running.raft_id {
+        let (forwarder, raft_id) = (&cluster.forwarder, member.raft_id);
+        let outcome = if raft_id == cluster.raft_id {
             Ok(own.to_vec())
         } else if key_proof::is_disabled() {
             Ok(Vec::new())
@@ -109,7 +109,7 @@ pub(crate) async fn ask(
             outcome,
         }
     };
-    join_all(running.raft.status().members.into_iter().map(ask)).await
+    join_all(cluster.raft.status().members.into_iter().map(ask)).await
 }
 
 /// Refuses the restore, or returns a warning for each member that has given no proof.

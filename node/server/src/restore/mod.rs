@@ -16,6 +16,7 @@
 pub(crate) mod checks;
 pub(crate) mod key_proof;
 mod member_proofs;
+pub(crate) mod state;
 pub(crate) mod upload;
 
 use std::{
@@ -27,20 +28,20 @@ use strongroom_core::{
     ports::{ClusterError, SnapshotError, Stream},
     restore::{RestoreOptions, SnapshotReport},
 };
-use strongroom_raft::RestoreEnd;
+use strongroom_raft::{Raft, RestoreEnd};
 
-use self::upload::Received;
+use self::{state::Restores, upload::Received};
 use crate::{
     backup::continuous,
     cluster::{
         candidate::Candidate,
         snapshot_error::{bad, lost, unavailable},
-        staging::{self, Id, PAUSE, STEP},
+        staging::{self, Id, PAUSE, Restorer, STEP},
     },
+    handles::{Cluster, Serving},
     keys::rows::Rows,
     process::jittered,
     rotation::feature_level::Agreement,
-    shared::{Running, Shared},
 };
 
 /// How long the answer waits for this node to serve the new data.
@@ -54,22 +55,21 @@ const COMMIT_ATTEMPTS: usize = 5;
 
 /// Carries out a restore on the leader of a running cluster. To be run to its end, whether somebody waits or not.
 pub(crate) async fn restore(
-    shared: &Shared,
-    running: &Running,
+    restores: &Restores,
     upload: Stream,
     options: RestoreOptions,
 ) -> Result<SnapshotReport, SnapshotError> {
     let force = options.force;
-    let turn = shared.restorer.turn(options.verify_only)?;
+    let turn = restores.prover.restorer.turn(options.verify_only)?;
     let options = RestoreOptions {
         creates_cluster: false,
         ..options
     };
-    let received = Box::pin(upload::receive(shared, upload, options)).await?;
+    let received = Box::pin(upload::receive(&restores.prover, upload, options)).await?;
     let Received::Ready(candidate) = received else {
         return Err(changed("the backup needs unseal keys"));
     };
-    let checked = check(shared, running, &candidate, force).await;
+    let checked = check(restores, &candidate, force).await;
     if options.verify_only {
         return checked;
     }
@@ -80,19 +80,19 @@ pub(crate) async fn restore(
         force,
         "restoring a snapshot: all data will be replaced"
     );
-    let raft = &running.raft;
+    let raft = &restores.cluster.raft;
     let before = raft.state().restores();
     let steps = Box::pin(async {
         staging::stage(raft, turn.id, &candidate).await?;
-        Box::pin(continuous::flush(running)).await;
-        report = commit(shared, running, turn.id, &candidate, force).await?;
+        Box::pin(continuous::flush(&restores.backup)).await;
+        report = commit(restores, turn.id, &candidate, force).await?;
         Ok(())
     });
     let carried_out = staging::or_abort(raft, turn.id, steps).await;
     carried_out.inspect_err(|error| tracing::error!(%error, "the restore failed"))?;
     tracing::warn!(snapshot = %candidate.whole.meta.id, "the snapshot is restored");
     let deadline = Instant::now() + SERVES;
-    while Instant::now() < deadline && !serves_after(running, before) {
+    while Instant::now() < deadline && !serves_after(&restores.serving, before) {
         tokio::time::sleep(PAUSE).await;
     }
     Ok(report)
@@ -100,39 +100,37 @@ pub(crate) async fn restore(
 
 /// Step 3.
 async fn check(
-    shared: &Shared,
-    running: &Running,
+    restores: &Restores,
     candidate: &Candidate,
     force: bool,
 ) -> Result<SnapshotReport, SnapshotError> {
-    drop(agree_on_level(running, candidate).await?);
-    let checked = Box::pin(checks::in_cluster(shared, running, candidate, force)).await?;
+    drop(agree_on_level(&restores.cluster, candidate).await?);
+    let checked = Box::pin(checks::in_cluster(restores, candidate, force)).await?;
     candidate.check_format(&checked.hsm).await?;
     Ok(checked.report)
 }
 
 /// Steps 5 and 6.
 async fn commit(
-    shared: &Shared,
-    running: &Running,
+    restores: &Restores,
     id: Id,
     candidate: &Candidate,
     force: bool,
 ) -> Result<SnapshotReport, SnapshotError> {
-    let raft = &running.raft;
+    let raft = &restores.cluster.raft;
     let term = raft.role().term;
     for _ in 0..COMMIT_ATTEMPTS {
         // An agreement holds the admissions itself.
-        let agreement = agree_on_level(running, candidate).await?;
+        let agreement = agree_on_level(&restores.cluster, candidate).await?;
         let _admissions = match &agreement {
             Some(_) => None,
             None => Some(
-                tokio::time::timeout(ADMISSION_TIMEOUT, running.admissions.write())
+                tokio::time::timeout(ADMISSION_TIMEOUT, restores.cluster.admissions.write())
                     .await
                     .map_err(|_| changed("a join is in progress"))?,
             ),
         };
-        let checked = checks::in_cluster(shared, running, candidate, force).await?;
+        let checked = checks::in_cluster(restores, candidate, force).await?;
         let (keyring, asked) = (checked.keyring, checked.members);
         let may_commit = || {
             let status = raft.status();
@@ -169,15 +167,15 @@ pub(crate) fn changed(what: &str) -> SnapshotError {
 
 /// A restore brings the snapshot's feature level. If that is higher, every member must support it, as for finalizing an upgrade.
 async fn agree_on_level<'r>(
-    running: &'r Running,
+    cluster: &'r Cluster,
     candidate: &Candidate,
 ) -> Result<Option<Agreement<'r>>, SnapshotError> {
     let level = candidate.bundle.config.level();
-    let active = Rows::read(running).and_then(|rows| rows.config());
+    let active = Rows::read(&cluster.raft).and_then(|rows| rows.config());
     if level <= active.map_err(unavailable)?.level() {
         return Ok(None);
     }
-    match Agreement::reach(running, level).await {
+    match Agreement::reach(cluster, level).await {
         Ok(agreement) => Ok(Some(agreement)),
         Err(ClusterError::Refused(why)) => Err(bad(format!(
             "the snapshot is at feature level {level}, and nothing was changed; {why}"
@@ -187,22 +185,22 @@ async fn agree_on_level<'r>(
     }
 }
 
-fn serves_after(running: &Running, restores: u64) -> bool {
-    let state = running.raft.state();
-    let served = running.core.load();
+fn serves_after(serving: &Serving, restores: u64) -> bool {
+    let state = serving.raft.state();
+    let served = serving.current.load();
     state.restores() > restores && served.as_ref().is_some_and(|s| s.is_on(&state))
 }
 
 /// Clears up after a leader that went away in the middle of a restore. Runs as long as the node.
-pub(crate) async fn tidy(shared: Arc<Shared>, running: Arc<Running>) {
+pub(crate) async fn tidy(raft: Raft, restorer: Arc<Restorer>) {
     loop {
         tokio::time::sleep(jittered(TIDY)).await;
-        let (raft, leads) = (&running.raft, running.raft.watch().borrow().is_ready_leader);
+        let (raft, leads) = (&raft, raft.watch().borrow().is_ready_leader);
         let before = raft.state().restores();
         let Some(id) = raft.state().staged_restore().filter(|_| leads) else {
             continue;
         };
-        let own = *shared.restorer.lock();
+        let own = *restorer.lock();
         if own == Some(id) {
             continue;
         }

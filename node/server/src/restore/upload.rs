@@ -18,14 +18,11 @@ use strongroom_seal::{
     wrap::{SealWrapper, wrapped_by},
 };
 
-use super::key_proof;
-use crate::{
-    cluster::{
-        backup_chain::{Chain, Disk, position, refused},
-        candidate::{self, Candidate, is_transient},
-        snapshot_error::unavailable,
-    },
-    shared::Shared,
+use super::key_proof::{self, Prover};
+use crate::cluster::{
+    backup_chain::{Chain, Disk, position, refused},
+    candidate::{self, Candidate, is_transient},
+    snapshot_error::unavailable,
 };
 
 /// The result of [`receive`].
@@ -61,11 +58,11 @@ fn is_only_rekeyed(old: &SealConfig, new: &SealConfig) -> bool {
 
 /// Spools an upload in the data directory and verifies it.
 pub(crate) async fn receive(
-    shared: &Shared,
+    prover: &Prover,
     upload: Stream,
     options: RestoreOptions,
 ) -> Result<Received, SnapshotError> {
-    let storage = &shared.config.storage;
+    let storage = &prover.host.config.storage;
     let file = candidate::receive(upload, storage).await?;
     let (is_chain, file) = blocking(move || Ok((is_chain(&file), file))).await?;
     if !is_chain {
@@ -78,7 +75,7 @@ pub(crate) async fn receive(
     };
     let mut chain = blocking(move || Chain::verify(&file, disk).map(Box::new)).await?;
     let is_locked = |config: &SealConfig| {
-        options.creates_cluster && shared.hsm.health_for(Some(config)) == Health::Locked
+        options.creates_cluster && prover.host.hsm.health_for(Some(config)) == Health::Locked
     };
     // A point before a rekey needs the old unseal keys, and the node holds one set at a time.
     let old = &chain.base.bundle.config;
@@ -90,18 +87,18 @@ pub(crate) async fn receive(
         base.bundle.config = seal;
         return Ok(Received::Locked(Box::new(base)));
     }
-    let replayed = Box::pin(replay(shared, chain, options)).await;
+    let replayed = Box::pin(replay(prover, chain, options)).await;
     replayed.map(Received::Ready)
 }
 
 async fn replay(
-    shared: &Shared,
+    prover: &Prover,
     mut chain: Box<Chain>,
     options: RestoreOptions,
 ) -> Result<Box<Candidate>, SnapshotError> {
-    let hsm = Box::pin(open_keys(shared, &chain, options.force)).await?;
+    let hsm = Box::pin(open_keys(prover, &chain, options.force)).await?;
     let mut trust = Trust {
-        cluster: (!options.creates_cluster).then_some(&shared.hsm),
+        cluster: (!options.creates_cluster).then_some(&prover.host.hsm),
         hsm: &hsm,
         config: chain.seal.clone(),
         known: Vec::new(),
@@ -154,16 +151,16 @@ async fn replay(
 }
 
 /// A handle that opens all change files, and the base's checksums unless the restore is forced.
-async fn open_keys(shared: &Shared, chain: &Chain, force: bool) -> Result<Hsm, SnapshotError> {
+async fn open_keys(prover: &Prover, chain: &Chain, force: bool) -> Result<Hsm, SnapshotError> {
     let mut needs: Vec<Wrapping> = chain.wrappings.iter().copied().collect();
     if !force {
         needs.extend(Wrapping::of(&chain.base.whole.sealed));
     }
-    let opened = key_proof::open_keys(shared, &chain.seal, &needs).await;
+    let opened = key_proof::open_keys(prover, &chain.seal, &needs).await;
     opened.map_err(|failures| {
         let what = format!(
             "node {} cannot open the seal keys of the backup's files",
-            shared.config.storage.node_id
+            prover.host.config.storage.node_id
         );
         let messages: Vec<_> = failures.iter().map(|one| one.message.as_str()).collect();
         let why = messages.join("; ");

@@ -18,9 +18,9 @@ use strongroom_core::{
 
 use super as rotation;
 use crate::{
+    handles::{Cluster, KeyStore, Served, Serving},
     net::cluster_tls,
     process::jittered,
-    shared::{Running, Served, Shared},
 };
 
 /// How often a change of the cluster CA is polled for its next step.
@@ -32,32 +32,33 @@ const WORKS_BY: &str = "sys/cluster-ca";
 
 /// Has every node trust a new CA, which takes over by itself; see [`strongroom_core::ports::Node::rotate_cluster_ca`].
 pub(crate) async fn replace(
-    shared: &Shared,
-    running: &Running,
+    cluster: &Cluster,
+    key_store: &KeyStore,
+    serving: &Serving,
     request: &RequestId,
     deadline: Instant,
 ) -> Result<(), StorageError> {
-    let ca = cluster_tls::generate_ca(&running.cluster_id);
+    let ca = cluster_tls::generate_ca(&cluster.id);
     let ca = ca.map_err(|error| rotation::fatal(&error))?;
     let change = |keyring: &mut strongroom_seal::keyring::Keyring| {
         keyring.prepare_ca(&ca.certificate, &ca.key);
         Ok(())
     };
-    rotation::change(shared, running, request, deadline, change).await?;
+    rotation::change(key_store, serving, request, deadline, change).await?;
     tracing::info!("rotating the cluster CA");
     Ok(())
 }
 
 /// Takes part in a change of the CA, and leads it while this node leads. Runs as long as the node.
-pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+pub(crate) async fn run(cluster: Arc<Cluster>, key_store: Arc<KeyStore>, serving: Arc<Serving>) {
     let mut last_why = String::new();
     loop {
         tokio::time::sleep(jittered(POLL)).await;
-        let (digest, is_changing) = running.identity.cas();
-        let Some(served) = running.served().filter(|_| is_changing) else {
+        let (digest, is_changing) = key_store.identity.cas();
+        let Some(served) = serving.served().filter(|_| is_changing) else {
             continue;
         };
-        let why = match advance(&shared, &running, &served, &digest).await {
+        let why = match advance(&cluster, &key_store, &served, &digest).await {
             Ok(waits_for) => waits_for,
             Err(error) => chain(&error),
         };
@@ -71,8 +72,8 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
 
 /// Takes the next step, if it is time; what it waits for, or nothing.
 async fn advance(
-    shared: &Shared,
-    running: &Running,
+    cluster: &Cluster,
+    key_store: &KeyStore,
     served: &Served,
     digest: &str,
 ) -> Result<String, StorageError> {
@@ -83,9 +84,9 @@ async fn advance(
         let said = storage.get(&path, Layer::Barrier).await?;
         Ok::<_, StorageError>(said.is_some_and(|said| *said.value == digest.as_bytes()))
     };
-    if !works_by(running.raft_id).await? {
+    if !works_by(cluster.raft_id).await? {
         let mut batch = Batch::default();
-        let path = format!("{WORKS_BY}/{}", running.raft_id);
+        let path = format!("{WORKS_BY}/{}", cluster.raft_id);
         batch.put(path, digest.as_bytes().to_vec(), Layer::Barrier);
         // From any node.
         let anywhere = storage.guarded(Arc::new(Guard::new(Vec::new())));
@@ -93,11 +94,11 @@ async fn advance(
             .commit(batch, &RequestId::random(), deadline)
             .await?;
     }
-    if !running.raft.watch().borrow().is_ready_leader {
+    if !cluster.raft.watch().borrow().is_ready_leader {
         return Ok(String::new());
     }
     let mut lacking = Vec::new();
-    for member in running.raft.status().members {
+    for member in cluster.raft.status().members {
         if !works_by(member.raft_id).await? {
             lacking.push(member.info.name.clone());
         }
@@ -112,6 +113,6 @@ async fn advance(
         keyring.advance_ca();
         Ok(())
     };
-    rotation::change_keyring(shared, running, &RequestId::random(), deadline, change).await?;
+    rotation::change_keyring(key_store, &RequestId::random(), deadline, change).await?;
     Ok(String::new())
 }

@@ -4,13 +4,10 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use sha2::{Digest as _, Sha256};
-use strongroom_raft::MemberStatus;
+use strongroom_raft::{MemberStatus, Raft};
+use strongroom_seal::hsm::Hsm;
 
-use crate::{
-    keys::rows::failed,
-    net::member_call,
-    shared::{Running, Shared},
-};
+use crate::{handles::Cluster, keys::rows::failed, net::member_call};
 
 /// The name of the call between members.
 pub(crate) const CALL: &str = "stored-value";
@@ -19,34 +16,24 @@ pub(crate) const CALL: &str = "stored-value";
 type ValueReport = (Vec<u8>, bool);
 
 /// This node's report on the value under the stored `key`.
-pub(crate) async fn local(
-    shared: &Shared,
-    running: &Running,
-    key: Vec<u8>,
-) -> Result<ValueReport, String> {
-    let stored = running
-        .raft
-        .get_at(running.raft.state().restores(), &key)
-        .await;
+pub(crate) async fn local(raft: &Raft, hsm: &Hsm, key: Vec<u8>) -> Result<ValueReport, String> {
+    let stored = raft.get_at(raft.state().restores(), &key).await;
     let (_, value) = stored.map_err(failed)?.ok_or("it has no such value")?;
-    Ok((
-        Sha256::digest(&value).to_vec(),
-        shared.hsm.lacks_key_for(&value),
-    ))
+    Ok((Sha256::digest(&value).to_vec(), hsm.lacks_key_for(&value)))
 }
 
 /// See [`strongroom_core::ports::Node::confirm_unreadable`].
 pub(crate) async fn confirm_unreadable(
-    shared: &Shared,
-    running: &Running,
+    hsm: &Hsm,
+    cluster: &Cluster,
     key: &[u8],
     deadline: Instant,
 ) -> Result<(), String> {
-    let (digest, lacks_key) = &local(shared, running, key.to_vec()).await?;
+    let (digest, lacks_key) = &local(&cluster.raft, hsm, key.to_vec()).await?;
     let ask = |member: MemberStatus| async move {
         let name = member.info.name;
         let report = member_call::call::<_, ValueReport>(
-            &running.forwarder,
+            &cluster.forwarder,
             member.raft_id,
             CALL,
             &key,
@@ -65,7 +52,7 @@ pub(crate) async fn confirm_unreadable(
             Ok(_) => Ok(()),
         }
     };
-    let members = running.raft.status().members.into_iter();
-    let others = members.filter(|member| member.raft_id != running.raft_id);
+    let members = cluster.raft.status().members.into_iter();
+    let others = members.filter(|member| member.raft_id != cluster.raft_id);
     join_all(others.map(ask)).await.into_iter().collect()
 }

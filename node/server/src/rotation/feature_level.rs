@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - It rises only if every member, learners included, has just reported that it supports the new level.
-//! - No node is admitted between that report and the commit ([`Running::admissions`]).
+//! - No node is admitted between that report and the commit ([`Cluster::admissions`]).
 
 use std::time::{Duration, Instant};
 
@@ -12,10 +12,10 @@ use strongroom_core::{
     ports::ClusterError,
     upgrade::{FeatureLevels, MemberLevels, ReportedLevels},
 };
-use strongroom_raft::{MemberStatus, fail_point};
+use strongroom_raft::{MemberStatus, Raft, fail_point};
 use tokio::sync::RwLockWriteGuard;
 
-use crate::{keys::rows::Rows, shared::Running};
+use crate::{handles::Cluster, keys::rows::Rows};
 
 /// How long the response waits for every member to record the new level, and how often they are asked.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,14 +24,14 @@ const CONFIRMATION_POLL: Duration = Duration::from_millis(50);
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The active level, and what every member reports now. Works on any node.
-pub(crate) async fn status(running: &Running) -> Result<FeatureLevels, ClusterError> {
-    let config = Rows::read(running).and_then(|rows| rows.config());
+pub(crate) async fn status(raft: &Raft) -> Result<FeatureLevels, ClusterError> {
+    let config = Rows::read(raft).and_then(|rows| rows.config());
     let active = config.map_err(ClusterError::Unavailable)?.level();
-    Ok(survey(running, active, running.raft.status().members).await)
+    Ok(survey(raft, active, raft.status().members).await)
 }
 
-async fn survey(running: &Running, active: u32, members: Vec<MemberStatus>) -> FeatureLevels {
-    let reports = running.raft.survey(&members).await;
+async fn survey(raft: &Raft, active: u32, members: Vec<MemberStatus>) -> FeatureLevels {
+    let reports = raft.survey(&members).await;
     let members = members.into_iter().zip(reports);
     let members = members.map(|(member, report)| MemberLevels {
         node_id: member.info.name,
@@ -50,26 +50,26 @@ async fn survey(running: &Running, active: u32, members: Vec<MemberStatus>) -> F
 
 /// Proof that every member supports a level. No node is admitted by this leader while it exists.
 pub(crate) struct Agreement<'r> {
-    running: &'r Running,
+    raft: &'r Raft,
     term: u64,
     _admissions: RwLockWriteGuard<'r, ()>,
 }
 
 impl<'r> Agreement<'r> {
     /// Asks every member whether it supports `level`. Only on the leader.
-    pub(crate) async fn reach(running: &'r Running, level: u32) -> Result<Self, ClusterError> {
-        let admissions = tokio::time::timeout(ADMISSION_TIMEOUT, running.admissions.write()).await;
+    pub(crate) async fn reach(cluster: &'r Cluster, level: u32) -> Result<Self, ClusterError> {
+        let admissions = tokio::time::timeout(ADMISSION_TIMEOUT, cluster.admissions.write()).await;
         let admissions = admissions.map_err(|_| {
             ClusterError::Unavailable("a join or a restore is in progress; try again".to_owned())
         })?;
-        let status = running.raft.status();
+        let status = cluster.raft.status();
         let agreement = Self {
-            running,
+            raft: &cluster.raft,
             term: status.term,
             _admissions: admissions,
         };
         agreement.check()?;
-        let levels = survey(running, level, status.members).await;
+        let levels = survey(&cluster.raft, level, status.members).await;
         levels.check_support(level).map_err(ClusterError::Refused)?;
         agreement.check()?;
         Ok(agreement)
@@ -77,7 +77,7 @@ impl<'r> Agreement<'r> {
 
     /// Fails if another node has led since: it may have admitted any version.
     pub(crate) fn check(&self) -> Result<(), ClusterError> {
-        let role = self.running.raft.role();
+        let role = self.raft.role();
         let still_leads = role.is_ready_leader && role.term == self.term;
         still_leads.then_some(()).ok_or(ClusterError::NotLeader)
     }
@@ -85,11 +85,11 @@ impl<'r> Agreement<'r> {
 
 /// Raises the level to `level`; succeeds without a change if it is there already.
 pub(crate) async fn raise(
-    running: &Running,
+    cluster: &Cluster,
     level: u32,
     deadline: Instant,
 ) -> Result<FeatureLevels, ClusterError> {
-    let rows = Rows::read(running).map_err(ClusterError::Unavailable)?;
+    let rows = Rows::read(&cluster.raft).map_err(ClusterError::Unavailable)?;
     let config = rows.config().map_err(ClusterError::Unavailable)?;
     let active = config.level();
     if level < active {
@@ -98,10 +98,13 @@ pub(crate) async fn raise(
         )));
     }
     if level == active {
-        return status(running).await;
+        return status(&cluster.raft).await;
     }
-    let agreement = Agreement::reach(running, level).await?;
-    if let Err(why) = rows.put_config(running, &config.at_level(level)).await {
+    let agreement = Agreement::reach(cluster, level).await?;
+    if let Err(why) = rows
+        .put_config(&cluster.raft, &config.at_level(level))
+        .await
+    {
         // The new leader finds the level raised, or raises it.
         agreement.check()?;
         return Err(ClusterError::Unavailable(why));
@@ -112,7 +115,7 @@ pub(crate) async fn raise(
     let timeout = CONFIRMATION_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
     let until = Instant::now() + timeout;
     loop {
-        let levels = survey(running, level, running.raft.status().members).await;
+        let levels = survey(&cluster.raft, level, cluster.raft.status().members).await;
         if levels.unconfirmed().is_empty() || Instant::now() >= until {
             return Ok(levels);
         }

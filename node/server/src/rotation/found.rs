@@ -12,13 +12,14 @@ use strongroom_core::{
     request_id::RequestId,
     storage::{Batch, Guard, Layer, Storage, StorageError},
 };
+use strongroom_raft::Raft;
 
 use crate::{
+    handles::{Cluster, Host, KeyStore, Served},
     keys::{
         bundle::RECOVERY_KEY,
         rows::{Rows, STEP, failed},
     },
-    shared::{Running, Served, Shared},
 };
 
 /// A key that this node's HSM does not have is looked for again so often: some modules show it in a new context only.
@@ -45,49 +46,46 @@ pub(super) struct Found {
 
 /// Tells the leader which keys this node has.
 pub(super) async fn say_what_is_there(
-    shared: &Shared,
-    running: &Running,
+    host: &Host,
+    cluster: &Cluster,
+    key_store: &KeyStore,
     served: &Served,
     looked: &mut Instant,
 ) -> Result<(), String> {
-    let bundle = running.bundle.load_full();
+    let bundle = key_store.bundle.load_full();
     let config = bundle.config.clone();
     let storage = served.core.storage();
-    let path = format!("{FOUND}/{}", running.raft_id);
+    let path = format!("{FOUND}/{}", cluster.raft_id);
     let before = said(storage, &path).await;
     // What it has said under an earlier configuration must not stand.
     let has_spoken = before
         .as_ref()
         .is_ok_and(|before| *before != Found::default());
-    if config.is_first() && !shared.hsm.has_other_seals(&config) && !has_spoken {
+    if config.is_first() && !host.hsm.has_other_seals(&config) && !has_spoken {
         return Ok(());
     }
     let prepared = config.prepared().map(|key| key.version);
     // What operators' shares open is opened at once: no module has to be asked.
-    let by_hand = shared.config.seal.is_opened_by_hand();
+    let by_hand = host.config.seal.is_opened_by_hand();
     if let Some(version) = prepared
-        && !shared.hsm.has_key(version)
+        && !host.hsm.has_key(version)
         && (by_hand || looked.elapsed() > LOOK_AGAIN)
-        && take_operators_key(shared, running).await?
+        && take_operators_key(&cluster.raft, host).await?
     {
         *looked = Instant::now();
-        let _turn = running.keys_turn.lock().await;
+        let _turn = key_store.turn.lock().await;
         // Newer ones may have been opened meanwhile.
-        let newest = running.bundle.load_full();
-        shared
-            .hsm
-            .look_again(&newest.config)
-            .await
-            .map_err(failed)?;
+        let newest = key_store.bundle.load_full();
+        host.hsm.look_again(&newest.config).await.map_err(failed)?;
     }
     let found = Found {
         prepared: prepared
-            .filter(|version| shared.hsm.has_key(*version))
+            .filter(|version| host.hsm.has_key(*version))
             .unwrap_or_default(),
         active: config.active().map_or(0, |key| key.version),
         restores: bundle.restores,
         rekeys: config.rekeys(),
-        seals: shared.hsm.seals(),
+        seals: host.hsm.seals(),
     };
     if before.map_err(failed)? == found {
         return Ok(());
@@ -112,13 +110,13 @@ async fn said(storage: &Storage, path: &str) -> Result<Found, StorageError> {
 
 /// Names of the members that have not said what `is_enough`.
 pub(super) async fn members_without(
-    running: &Running,
+    key_store: &KeyStore,
     served: &Served,
     is_enough: impl Fn(&Found) -> bool,
 ) -> Result<Vec<String>, StorageError> {
-    let restores = running.bundle.load().restores;
+    let restores = key_store.bundle.load().restores;
     let mut lacking = Vec::new();
-    for member in running.raft.status().members {
+    for member in key_store.raft.status().members {
         let path = format!("{FOUND}/{}", member.raft_id);
         let said = said(served.core.storage(), &path).await?;
         if said.restores != restores || !is_enough(&said) {
@@ -130,12 +128,12 @@ pub(super) async fn members_without(
 
 /// Where operators open the seal from now on, they do it by the key that they have in shares already: the recovery key, which an unsealed
 /// node can read, unless it has come from a rekey of unseal keys. `false`: operators must give it to this node.
-pub(super) async fn take_operators_key(shared: &Shared, running: &Running) -> Result<bool, String> {
-    if shared.config.seal.is_opened_by_hand() {
-        let rows = Rows::read(running)?;
+pub(super) async fn take_operators_key(raft: &Raft, host: &Host) -> Result<bool, String> {
+    if host.config.seal.is_opened_by_hand() {
+        let rows = Rows::read(raft)?;
         let key = rows.part(RECOVERY_KEY)?;
-        let key = shared.hsm.unwrap_core(RECOVERY_KEY, key).await;
-        return Ok(shared.hsm.recall_shared_key(&key.map_err(failed)?));
+        let key = host.hsm.unwrap_core(RECOVERY_KEY, key).await;
+        return Ok(host.hsm.recall_shared_key(&key.map_err(failed)?));
     }
     Ok(true)
 }

@@ -17,7 +17,7 @@ use strongroom_core::{
     seal_keys::{KeyPurpose, KeyState, PhysicalKey, Reason, ReasonCode},
     storage::StorageError,
 };
-use strongroom_raft::is_safeguard_disabled;
+use strongroom_raft::{Raft, is_safeguard_disabled};
 use strongroom_seal::{
     barrier::core_key,
     config::{self, SealConfig, SealKey},
@@ -27,7 +27,7 @@ use strongroom_seal::{
 
 use super::{
     key_history,
-    key_report::{Details, KeyQuery, KeyReport, Member, survey},
+    key_report::{Details, KeyQuery, KeyReport, KeyReporter, Member, survey},
 };
 use crate::{
     keys::{
@@ -36,7 +36,6 @@ use crate::{
         wire,
     },
     net::member_call::CallError,
-    shared::{Running, Shared},
 };
 
 /// Snapshots that one reason names.
@@ -44,29 +43,28 @@ const NAMED_SNAPSHOTS: usize = 3;
 
 /// See [`strongroom_core::ports::Node::physical_keys`].
 pub(crate) async fn physical_keys(
-    shared: &Shared,
-    running: &Running,
+    reporter: &KeyReporter,
     counts: &ValueCounts,
     deadline: Instant,
 ) -> Result<Vec<PhysicalKey>, StorageError> {
-    let served = running.served().ok_or(StoreError::Superseded)?;
-    let view = View::read(running).await?;
+    let served = reporter.serving.served().ok_or(StoreError::Superseded)?;
+    let view = View::read(&reporter.cluster.raft).await?;
     let history = key_history::load(served.core.storage()).await?;
     let take = |members: &[Member]| Inventory::new(&view, &history, counts, members);
     let mut inventory = take(&[]);
     // Snapshots are read and the HSMs are tried only if there is a key to decide about.
     if !inventory.has_retired_key() {
-        let members = running.key_surveys.next(shared, running).await;
+        let members = reporter.brief_survey().await;
         inventory = take(&members);
     }
     if inventory.has_retired_key() {
         let query = KeyQuery {
-            details_at: Some(running.raft.state().applied()),
+            details_at: Some(reporter.cluster.raft.state().applied()),
             ..KeyQuery::default()
         };
-        inventory = take(&survey(shared, running, &query).await);
+        inventory = take(&survey(reporter, &query).await);
         served.core.storage().linearize(deadline).await?;
-        if View::read(running).await? != view {
+        if View::read(&reporter.cluster.raft).await? != view {
             let why = "the cluster's keys or members changed during the check; try again";
             inventory.keep_all(ReasonCode::ClusterChanged, why.to_owned());
         }
@@ -89,13 +87,13 @@ struct View {
 }
 
 impl View {
-    async fn read(running: &Running) -> Result<Self, StoreError> {
-        let state = running.raft.state();
+    async fn read(raft: &Raft) -> Result<Self, StoreError> {
+        let state = raft.state();
         let (is_restoring, restores) = (state.staged_restore().is_some(), state.restores());
-        let rows = Rows::read(running).map_err(StoreError::Fatal)?;
-        let index = running.raft.mod_index(&core_key(SEAL_CONFIG)).await;
+        let rows = Rows::read(raft).map_err(StoreError::Fatal)?;
+        let index = raft.mod_index(&core_key(SEAL_CONFIG)).await;
         let core = [ROOT_KEY, RECOVERY_KEY, KEYRING].into_iter();
-        let members = running.raft.status().members.into_iter();
+        let members = raft.status().members.into_iter();
         Ok(Self {
             config: rows.config().map_err(StoreError::Fatal)?,
             index: index.map_err(wire::state_error)?.unwrap_or_default(),

@@ -7,19 +7,22 @@
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_core::{ports::ClusterError, request_id::RequestId};
+use strongroom_raft::Raft;
 use strongroom_seal::{
     config::{SealConfig, SealKey},
     physical::are_alike,
 };
 
-use super::key_report::{KeyQuery, Member, configured_labels, labels, survey};
+use super::{
+    key_report::{KeyQuery, KeyReporter, Member, configured_labels, labels, survey},
+    state::SealKeyRotation,
+};
 use crate::{
     keys::{
         bundle::SEAL_INTENT,
         rows::{Change, Rows, STEP, failed},
     },
     net::member_call::CallError,
-    shared::{Running, Shared},
 };
 
 /// How often a cancellation is tried while the change takes further steps.
@@ -37,12 +40,11 @@ pub(super) enum Step {
 
 /// The next step towards the configured keys; `None`: they are in use.
 pub(super) async fn follow_configuration(
-    shared: &Shared,
-    running: &Running,
+    reporter: &KeyReporter,
     rows: &Rows,
     config: &SealConfig,
 ) -> Result<Option<Step>, String> {
-    let hsm = &shared.hsm;
+    let hsm = &reporter.host.hsm;
     let own = hsm.configured_keys();
     if config.is_as_configured(&own) || hsm.has_other_seals(config) || hsm.moves(config) {
         return Ok(None);
@@ -63,7 +65,7 @@ pub(super) async fn follow_configuration(
         Err(CallError::Unsupported) => Some(format!("{name}, which must be upgraded first")),
         Err(CallError::Failed(_)) => Some(format!("{name}, which is unreachable or sealed")),
     };
-    let members = survey(shared, running, &query).await;
+    let members = survey(reporter, &query).await;
     let objections: Vec<_> = members.into_iter().filter_map(objection).collect();
     if !objections.is_empty() {
         return Ok(Some(Step::Waits(format!(
@@ -74,7 +76,7 @@ pub(super) async fn follow_configuration(
         ))));
     }
     if let Some(anew) = anew {
-        rows.put_config(running, &anew).await?;
+        rows.put_config(&reporter.cluster.raft, &anew).await?;
         tracing::info!("the seal key is now protected by the configured seal");
         return Ok(Some(Step::Done));
     }
@@ -84,15 +86,14 @@ pub(super) async fn follow_configuration(
 
 /// Whether every member names another key than `next`.
 pub(super) async fn is_abandoned(
-    shared: &Shared,
-    running: &Running,
+    reporter: &KeyReporter,
     config: &SealConfig,
     next: &SealKey,
 ) -> bool {
-    if config.is_wanted(next, &shared.hsm.configured_keys()) {
+    if config.is_wanted(next, &reporter.host.hsm.configured_keys()) {
         return false;
     }
-    let members = running.key_surveys.next(shared, running).await;
+    let members = reporter.brief_survey().await;
     members.iter().all(|member| {
         let report = member.report.as_ref();
         report.is_ok_and(|report| !config.is_wanted(next, &report.configured))
@@ -100,16 +101,12 @@ pub(super) async fn is_abandoned(
 }
 
 /// Members that have recorded that they found `next`, and cannot open it now. Those that do not respond are taken at their word.
-pub(super) async fn members_that_lost(
-    shared: &Shared,
-    running: &Running,
-    next: &SealKey,
-) -> Vec<String> {
+pub(super) async fn members_that_lost(reporter: &KeyReporter, next: &SealKey) -> Vec<String> {
     let query = KeyQuery {
         prove: next.parts().cloned().collect(),
         ..KeyQuery::default()
     };
-    let members = survey(shared, running, &query).await.into_iter();
+    let members = survey(reporter, &query).await.into_iter();
     let lost = members.filter_map(|Member { name, report }| {
         let why = report.ok()?.unproven?;
         Some(format!("{name} ({why})"))
@@ -118,11 +115,7 @@ pub(super) async fn members_that_lost(
 }
 
 /// Drops the intent and the prepared key. That key stays on record, so that no other gets its version.
-pub(super) async fn give_up(
-    running: &Running,
-    rows: &Rows,
-    config: &SealConfig,
-) -> Result<(), String> {
+pub(super) async fn give_up(raft: &Raft, rows: &Rows, config: &SealConfig) -> Result<(), String> {
     let mut change = Change {
         checks: vec![SEAL_CONFIG, SEAL_INTENT],
         puts: Vec::new(),
@@ -132,21 +125,17 @@ pub(super) async fn give_up(
         let json = config.given_up().to_json().map_err(failed)?;
         change.puts.push((SEAL_CONFIG, json));
     }
-    rows.commit(running, change, &RequestId::random(), STEP)
-        .await
+    rows.commit(raft, change, &RequestId::random(), STEP).await
 }
 
 /// See [`strongroom_core::ports::Node::cancel_seal_key_change`].
-pub(crate) async fn cancel(
-    shared: &Shared,
-    running: &Running,
-) -> Result<Vec<String>, ClusterError> {
+pub(crate) async fn cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, ClusterError> {
     let mut outcome = Ok(Vec::new());
     for _ in 0..CANCEL_ATTEMPTS {
-        if !running.raft.role().is_ready_leader {
+        if !rotation.cluster.raft.role().is_ready_leader {
             return Err(ClusterError::NotLeader);
         }
-        outcome = try_cancel(shared, running).await;
+        outcome = try_cancel(rotation).await;
         if outcome.is_ok() {
             break;
         }
@@ -154,14 +143,14 @@ pub(crate) async fn cancel(
     outcome.map_err(ClusterError::Unavailable)
 }
 
-async fn try_cancel(shared: &Shared, running: &Running) -> Result<Vec<String>, String> {
-    let rows = Rows::read(running)?;
+async fn try_cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, String> {
+    let rows = Rows::read(&rotation.cluster.raft)?;
     let config = rows.config()?;
     let active = labels(&config.active_keys());
     let mut warnings = Vec::new();
     if let Some(next) = config.prepared().cloned().or(rows.intent()?) {
-        give_up(running, &rows, &config).await?;
-        running.seal_key_trouble.store(None);
+        give_up(&rotation.cluster.raft, &rows, &config).await?;
+        rotation.trouble.store(None);
         tracing::info!(
             version = next.version,
             label = next.label,
@@ -172,7 +161,7 @@ async fn try_cancel(shared: &Shared, running: &Running) -> Result<Vec<String>, S
             "no seal key rotation is pending; the cluster uses {active}"
         ));
     }
-    let members = running.key_surveys.next(shared, running).await;
+    let members = rotation.reporter.brief_survey().await;
     warnings.extend(members.iter().filter_map(|Member { name, report }| {
         let configured = &report.as_ref().ok()?.configured;
         (!config.is_as_configured(configured)).then(|| {

@@ -15,15 +15,17 @@ use strongroom_core::snapshot_auto;
 use strongroom_raft::MemberStatus;
 use strongroom_seal::{
     config::SealKey,
+    hsm::Hsm,
     physical::{ConfiguredKey, KeyName},
 };
 use tokio::sync::Mutex;
 
 use crate::{
-    backup::retained::RetainedSnapshot,
+    backup::{continuous::needs::RetainedChains, retained::RetainedSnapshot, state::Snapshots},
+    cluster::staging::Restorer,
+    handles::{Cluster, Host, KeyStore, Serving},
     keys::{bundle::SealBundle, rows::failed, trial},
     net::member_call::{self, CallError},
-    shared::{Running, Shared},
 };
 
 /// The name of the call between members.
@@ -109,24 +111,30 @@ impl KeyQuery {
 }
 
 /// Asks all members at once, this node included.
-pub(super) async fn survey(shared: &Shared, running: &Running, query: &KeyQuery) -> Vec<Member> {
+pub(super) async fn survey(reporter: &KeyReporter, query: &KeyQuery) -> Vec<Member> {
     let deadline = Instant::now() + query.timeout();
-    let members = running.raft.status().members.into_iter();
-    join_all(members.map(|member| ask(shared, running, member, query, deadline))).await
+    let members = reporter.cluster.raft.status().members.into_iter();
+    join_all(members.map(|member| ask(reporter, member, query, deadline))).await
 }
 
 async fn ask(
-    shared: &Shared,
-    running: &Running,
+    reporter: &KeyReporter,
     member: MemberStatus,
     query: &KeyQuery,
     deadline: Instant,
 ) -> Member {
-    let report = if member.raft_id == running.raft_id {
-        let report = local(shared, running, query.clone()).await;
+    let report = if member.raft_id == reporter.cluster.raft_id {
+        let report = local(reporter, query.clone()).await;
         report.map_err(CallError::Failed)
     } else {
-        member_call::call(&running.forwarder, member.raft_id, CALL, query, deadline).await
+        member_call::call(
+            &reporter.cluster.forwarder,
+            member.raft_id,
+            CALL,
+            query,
+            deadline,
+        )
+        .await
     };
     Member {
         name: member.info.name,
@@ -136,7 +144,7 @@ async fn ask(
 
 /// Has another member's seal open `part` now. If it does, returns the log index of the keys on that member's disk, or 0.
 pub(crate) async fn prove_on(
-    running: &Running,
+    cluster: &Cluster,
     member: u64,
     part: &SealKey,
     deadline: Instant,
@@ -145,74 +153,83 @@ pub(crate) async fn prove_on(
         prove: vec![part.clone()],
         details_at: None,
     };
-    let report = member_call::call(&running.forwarder, member, CALL, &query, deadline).await;
+    let report = member_call::call(&cluster.forwarder, member, CALL, &query, deadline).await;
     let report: KeyReport = report.ok()?;
     let index = report.stored.map_or(0, |stored| stored.index);
     report.unproven.is_none().then_some(index)
 }
 
-/// Runs one brief survey at a time, because unauthenticated requests cause them.
+/// Makes this node's report, and asks the other members for theirs.
+pub(crate) struct KeyReporter {
+    pub(crate) host: Arc<Host>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) key_store: Arc<KeyStore>,
+    pub(crate) serving: Arc<Serving>,
+    pub(crate) restorer: Arc<Restorer>,
+    pub(crate) snapshots: Arc<Snapshots>,
+    pub(crate) chains: RetainedChains,
+    pub(crate) brief: BriefSurveys,
+}
+
+/// The last brief survey, and when it began. One runs at a time, because unauthenticated requests cause them.
 #[derive(Default)]
 pub(crate) struct BriefSurveys(Mutex<Option<(Instant, Arc<[Member]>)>>);
 
-impl BriefSurveys {
-    /// A survey that began after this call.
-    pub(super) async fn next(&self, shared: &Shared, running: &Running) -> Arc<[Member]> {
+impl KeyReporter {
+    /// A brief survey that began after this call.
+    pub(super) async fn brief_survey(&self) -> Arc<[Member]> {
         let arrived = Instant::now();
-        let mut last = self.0.lock().await;
+        let mut last = self.brief.0.lock().await;
         if let Some((_, members)) = last.as_ref().filter(|(began, _)| *began > arrived) {
             return Arc::clone(members);
         }
         let began = Instant::now();
-        let members: Arc<[Member]> = survey(shared, running, &KeyQuery::default()).await.into();
+        let members: Arc<[Member]> = survey(self, &KeyQuery::default()).await.into();
         *last = Some((began, Arc::clone(&members)));
         members
     }
 }
 
 /// This node's report.
-pub(crate) async fn local(
-    shared: &Shared,
-    running: &Running,
-    query: KeyQuery,
-) -> Result<KeyReport, String> {
-    let unproven = match tokio::time::timeout(PROOF_TIMEOUT, prove(shared, &query.prove)).await {
-        Ok(proved) => proved.err(),
-        Err(_elapsed) => Some("its seal did not respond in time".to_owned()),
-    };
+pub(crate) async fn local(reporter: &KeyReporter, query: KeyQuery) -> Result<KeyReport, String> {
+    let unproven =
+        match tokio::time::timeout(PROOF_TIMEOUT, prove(&reporter.host.hsm, &query.prove)).await {
+            Ok(proved) => proved.err(),
+            Err(_elapsed) => Some("its seal did not respond in time".to_owned()),
+        };
     let details = match query.details_at {
-        Some(index) => Some(details(shared, running, index).await),
+        Some(index) => Some(details(reporter, index).await),
         None => None,
     };
     Ok(KeyReport {
-        configured: shared.hsm.configured_keys(),
-        stored: stored_keys(shared, running),
+        configured: reporter.host.hsm.configured_keys(),
+        stored: stored_keys(reporter),
         unproven,
         details,
     })
 }
 
-async fn prove(shared: &Shared, parts: &[SealKey]) -> Result<(), String> {
+async fn prove(hsm: &Hsm, parts: &[SealKey]) -> Result<(), String> {
     for part in parts {
-        shared.hsm.prove_part(part).await.map_err(failed)?;
+        hsm.prove_part(part).await.map_err(failed)?;
     }
     Ok(())
 }
 
 /// Reads `seal.json`, and first rewrites it if a crash or a full disk has left it behind the keys in use.
-fn stored_keys(shared: &Shared, running: &Running) -> Option<StoredKeys> {
-    let dir = &shared.config.storage.path;
+fn stored_keys(reporter: &KeyReporter) -> Option<StoredKeys> {
+    let dir = &reporter.host.config.storage.path;
     let mut stored = SealBundle::load(dir).ok().flatten();
     let is_behind = |stored: &Option<SealBundle>| {
-        let in_use = running.bundle.load().index;
+        let in_use = reporter.key_store.bundle.load().index;
         stored.as_ref().is_none_or(|stored| stored.index < in_use)
     };
     // Whoever else writes the file holds the turn, or runs while the node does not serve.
     if is_behind(&stored)
-        && let Ok(_turn) = running.keys_turn.try_lock()
-        && running.served().is_some()
+        && let Ok(_turn) = reporter.key_store.turn.try_lock()
+        && reporter.serving.served().is_some()
     {
-        let in_use = running.bundle.load_full();
+        let in_use = reporter.key_store.bundle.load_full();
         if in_use.save(dir).is_ok() {
             stored = Some(SealBundle::clone(&in_use));
         }
@@ -224,29 +241,30 @@ fn stored_keys(shared: &Shared, running: &Running) -> Option<StoredKeys> {
     })
 }
 
-async fn details(shared: &Shared, running: &Running, index: u64) -> Details {
-    let applied = running
+async fn details(reporter: &KeyReporter, index: u64) -> Details {
+    let applied = reporter
+        .cluster
         .raft
         .wait_applied(index, Instant::now() + CATCH_UP_TIMEOUT);
     let has_caught_up = applied.await.is_ok();
-    let is_restoring = shared.restorer.lock().is_some();
+    let is_restoring = reporter.restorer.lock().is_some();
     // Before the files are listed: a snapshot that is finished in between is then among them.
-    let writing_since = running.retained.writing_since();
+    let writing_since = reporter.snapshots.retained.writing_since();
     let deadline = Instant::now() + DETAILS_TIMEOUT;
     let backups = async {
-        let core = running
+        let core = reporter
+            .serving
             .core()
             .ok_or("the node cannot read the backup configuration yet")?;
-        let data_dir = &shared.config.storage.path;
-        running
-            .retained
+        let data_dir = &reporter.host.config.storage.path;
+        reporter
             .chains
-            .list(running, &core, data_dir, deadline)
+            .list(&reporter.snapshots, &core, data_dir, deadline)
             .await
     };
     let (unseal_error, snapshots, backups) = join3(
-        unseal_error(shared, running),
-        snapshots(shared, running, deadline),
+        unseal_error(&reporter.host, &reporter.key_store),
+        snapshots(&reporter.snapshots, deadline),
         Box::pin(backups),
     )
     .await;
@@ -265,22 +283,22 @@ async fn details(shared: &Shared, running: &Running, index: u64) -> Details {
     }
 }
 
-async fn unseal_error(shared: &Shared, running: &Running) -> Option<String> {
-    if shared.config.seal.is_opened_by_hand() {
+async fn unseal_error(host: &Host, key_store: &KeyStore) -> Option<String> {
+    if host.config.seal.is_opened_by_hand() {
         return None;
     }
-    let bundle = running.bundle.load_full();
-    let trial = tokio::time::timeout(DETAILS_TIMEOUT, trial::obstacle(&shared.hsm, &bundle));
+    let bundle = key_store.bundle.load_full();
+    let trial = tokio::time::timeout(DETAILS_TIMEOUT, trial::obstacle(&host.hsm, &bundle));
     let timed_out = |_| Some("its seal did not respond in time".to_owned());
     trial.await.unwrap_or_else(timed_out)
 }
 
 async fn snapshots(
-    shared: &Shared,
-    running: &Running,
+    snapshots: &Snapshots,
     deadline: Instant,
 ) -> Result<Vec<RetainedSnapshot>, String> {
-    let core = running
+    let core = snapshots
+        .serving
         .core()
         .ok_or("the node cannot read the schedules yet")?;
     let schedules = snapshot_auto::schedules(&core).await.map_err(failed)?;
@@ -288,10 +306,10 @@ async fn snapshots(
         .into_iter()
         .map(|(_, schedule, _)| schedule)
         .collect();
-    let data_dir = &shared.config.storage.path;
+    let data_dir = &snapshots.host.config.storage.path;
     let (local, remote) = join(
-        running.retained.list(data_dir, &schedules, deadline),
-        running.retained.buckets.list(&core, data_dir, deadline),
+        snapshots.retained.list(data_dir, &schedules, deadline),
+        snapshots.retained.buckets.list(&core, data_dir, deadline),
     )
     .await;
     Ok([local?, remote?].concat())

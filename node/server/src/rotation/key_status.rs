@@ -17,11 +17,12 @@ use strongroom_seal::{
 use super::{
     found::{Found, members_without},
     key_report::{Member, configured_labels, labels},
+    state::SealKeyRotation,
 };
 use crate::{
+    handles::{KeyStore, Serving},
     keys::{bundle::KEYRING, rows::Rows},
     net::member_call::CallError,
-    shared::{Running, Shared},
 };
 
 /// How long new unseal keys are held back for members to store what they open.
@@ -31,21 +32,21 @@ const KEY_PENDING: &str = "the new seal key is not active yet";
 const KEYRING_PENDING: &str = "not every seal has wrapped the keyring yet";
 
 /// All keys of the cluster, for its operators.
-pub(crate) async fn keys(shared: &Shared, running: &Running) -> Result<ClusterKeys, StorageError> {
-    let Some(served) = running.served() else {
+pub(crate) async fn keys(rotation: &SealKeyRotation) -> Result<ClusterKeys, StorageError> {
+    let Some(served) = rotation.serving.served() else {
         return Err(StoreError::Superseded.into());
     };
-    let members = running.key_surveys.next(shared, running).await;
-    let rows = Rows::read(running).map_err(StoreError::Fatal)?;
+    let members = rotation.reporter.brief_survey().await;
+    let rows = Rows::read(&rotation.cluster.raft).map_err(StoreError::Fatal)?;
     let config = rows.config().map_err(StoreError::Fatal)?;
     let intent = rows.intent().map_err(StoreError::Fatal)?;
-    let mut behind = recorded_as_behind(running).await?;
+    let mut behind = recorded_as_behind(&rotation.key_store, &rotation.serving).await?;
     for member in members.iter().filter(|member| is_behind(member, &config)) {
         if !behind.contains(&member.name) {
             behind.push(member.name.clone());
         }
     }
-    let hsm = &shared.hsm;
+    let hsm = &rotation.host.hsm;
     let pending = if hsm.moves(&config) {
         Some(MIGRATION_PENDING.to_owned())
     } else if config.prepared().is_some() || intent.is_some() {
@@ -55,7 +56,7 @@ pub(crate) async fn keys(shared: &Shared, running: &Running) -> Result<ClusterKe
     } else {
         unconfirmed(&members, &config)
     };
-    let trouble = running.seal_key_trouble.load_full();
+    let trouble = rotation.trouble.load_full();
     let terms = served.keys.barrier.terms();
     Ok(ClusterKeys {
         seal: config.parts().map(status_of).collect(),
@@ -114,10 +115,13 @@ fn unconfirmed(members: &[Member], config: &SealConfig) -> Option<String> {
 }
 
 /// Members that have not recorded the active key and the current unseal keys. Covers those that are unreachable.
-async fn recorded_as_behind(running: &Running) -> Result<Vec<String>, StorageError> {
-    let served = running.served().ok_or(StoreError::Superseded)?;
+async fn recorded_as_behind(
+    key_store: &KeyStore,
+    serving: &Serving,
+) -> Result<Vec<String>, StorageError> {
+    let served = serving.served().ok_or(StoreError::Superseded)?;
     // As it is in the state, which this node may not have opened yet.
-    let config = Rows::read(running).and_then(|rows| rows.config());
+    let config = Rows::read(&key_store.raft).and_then(|rows| rows.config());
     let config = config.map_err(StoreError::Fatal)?;
     if config.is_first() {
         return Ok(Vec::new());
@@ -127,18 +131,22 @@ async fn recorded_as_behind(running: &Running) -> Result<Vec<String>, StorageErr
         config.rekeys(),
     );
     let is_current = |found: &Found| (found.active, found.rekeys) == current;
-    members_without(running, &served, is_current).await
+    members_without(key_store, &served, is_current).await
 }
 
 /// See [`strongroom_core::ports::Node::nodes_with_old_unseal_keys`].
-pub(crate) async fn with_old_unseal_keys(running: &Running, deadline: Instant) -> Vec<String> {
-    let members = running.raft.status().members.into_iter();
+pub(crate) async fn with_old_unseal_keys(
+    key_store: &KeyStore,
+    serving: &Serving,
+    deadline: Instant,
+) -> Vec<String> {
+    let members = key_store.raft.status().members.into_iter();
     let mut behind: Vec<_> = members.map(|member| member.info.name).collect();
     let timeout = STORED_WITHIN.min(deadline.saturating_duration_since(Instant::now()) / 2);
     let follow = async {
         while !behind.is_empty() {
             tokio::time::sleep(Duration::from_millis(50)).await;
-            behind = recorded_as_behind(running).await?;
+            behind = recorded_as_behind(key_store, serving).await?;
         }
         Ok::<(), StorageError>(())
     };

@@ -19,6 +19,7 @@ pub(crate) mod key_status;
 pub(crate) mod recovery;
 pub(crate) mod seal_key;
 pub(crate) mod setback;
+pub(crate) mod state;
 
 use std::{
     sync::Arc,
@@ -31,21 +32,22 @@ use strongroom_core::{
     ports::StoreError, request_id::RequestId, rewrap, rotation::RotationConfig,
     seal_wrap::Converter, storage::StorageError,
 };
-use strongroom_raft::{Command, Expect, Op, fail_point};
+use strongroom_raft::{Command, Expect, Op, Raft, fail_point};
 use strongroom_seal::{
     barrier::core_key,
+    hsm::Hsm,
     keyring::{Keyring, KeyringError, RootKey},
 };
 
 use self::setback::Setback;
 use crate::{
+    handles::{Host, KeyStore, Served, Serving},
     keys::{
         bundle::{KEYRING, OpenKeyringError, SealBundle},
         replication::ReplicationState,
         wire,
     },
     process::jittered,
-    shared::{Running, Served, Shared},
 };
 
 /// How often the leader checks whether a rotation is due. Some hundred thousand values are encrypted meanwhile, at most.
@@ -69,19 +71,19 @@ pub(crate) enum WrappedBy {
 
 /// Adds a barrier key and has the whole cluster encrypt by it; see [`strongroom_core::ports::Node::rotate_barrier_key`].
 pub(crate) async fn rotate(
-    shared: &Shared,
-    running: &Running,
+    key_store: &KeyStore,
+    serving: &Serving,
     request: &RequestId,
     deadline: Instant,
 ) -> Result<(), StorageError> {
-    let served = running.served().ok_or(StoreError::Superseded)?;
+    let served = serving.served().ok_or(StoreError::Superseded)?;
     let add_key = |keyring: &mut Keyring| {
         if ReplicationState::of(keyring)?.is_secondary() {
             return Err(StoreError::Secondary.into());
         }
         add_term(&served, keyring)
     };
-    change(shared, running, request, deadline, add_key).await?;
+    change(key_store, serving, request, deadline, add_key).await?;
     tracing::info!("rotated the barrier key");
     Ok(())
 }
@@ -94,22 +96,22 @@ pub(crate) fn add_term(served: &Served, keyring: &mut Keyring) -> Result<(), Sto
 
 /// Has `change` change the keyring once for each `request`, whoever else changes it. When it returns, this node works by the new one.
 pub(crate) async fn change(
-    shared: &Shared,
-    running: &Running,
+    key_store: &KeyStore,
+    serving: &Serving,
     request: &RequestId,
     deadline: Instant,
     change: impl Fn(&mut Keyring) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
     let mut id = request.clone();
     loop {
-        match change_keyring(shared, running, &id, deadline, &change).await {
+        match change_keyring(key_store, &id, deadline, &change).await {
             // Somebody else has changed it, or an earlier copy of this request had to decide again.
             Err(StorageError::Store(StoreError::CheckFailed)) if Instant::now() < deadline => {
                 id = id.again();
             }
             Err(error) => return Err(error),
             Ok(()) => {
-                let served = running.served().ok_or(StoreError::Superseded)?;
+                let served = serving.served().ok_or(StoreError::Superseded)?;
                 return Ok(served.keys.catch_up().await?);
             }
         }
@@ -118,28 +120,26 @@ pub(crate) async fn change(
 
 /// Has `change` change the keyring that is stored now.
 pub(crate) async fn change_keyring(
-    shared: &Shared,
-    running: &Running,
+    key_store: &KeyStore,
     id: &RequestId,
     deadline: Instant,
     change: impl FnOnce(&mut Keyring) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
     let alone = |keyring: &mut Keyring| change(keyring).map(|()| (Vec::new(), WrappedBy::AllSeals));
-    change_keyring_with(shared, running, id, deadline, alone).await
+    change_keyring_with(key_store, id, deadline, alone).await
 }
 
 /// As [`change_keyring`], in one command with the operations that `change` returns.
 pub(crate) async fn change_keyring_with<E: From<StorageError>>(
-    shared: &Shared,
-    running: &Running,
+    key_store: &KeyStore,
     id: &RequestId,
     deadline: Instant,
     change: impl FnOnce(&mut Keyring) -> Result<(Vec<Op>, WrappedBy), E>,
 ) -> Result<(), E> {
-    let turn = running.keys_turn.lock().await;
-    let (stored, root_key, mut keyring) = open_stored(shared, running).await?;
+    let turn = key_store.turn.lock().await;
+    let (stored, root_key, mut keyring) = open_stored(&key_store.raft, &key_store.hsm).await?;
     let (mut ops, by) = change(&mut keyring)?;
-    let wrapped = wrap(shared, &root_key, &keyring, by).await?;
+    let wrapped = wrap(&key_store.hsm, &root_key, &keyring, by).await?;
     drop(turn);
     let key = Bytes::from(core_key(KEYRING));
     ops.push(Op::Check {
@@ -157,7 +157,7 @@ pub(crate) async fn change_keyring_with<E: From<StorageError>>(
         ops,
         ..Command::default()
     };
-    let applied = running.raft.propose_maintenance(command, deadline).await;
+    let applied = key_store.raft.propose_maintenance(command, deadline).await;
     let committed = applied
         .map_err(wire::propose_error)
         .and_then(wire::committed);
@@ -166,29 +166,29 @@ pub(crate) async fn change_keyring_with<E: From<StorageError>>(
     Ok(())
 }
 
-/// Opens the keys in the state. The caller holds [`Running::keys_turn`].
+/// Opens the keys in the state. The caller holds [`KeyStore::turn`].
 pub(crate) async fn open_stored(
-    shared: &Shared,
-    running: &Running,
+    raft: &Raft,
+    hsm: &Hsm,
 ) -> Result<(SealBundle, RootKey, Keyring), StorageError> {
-    let stored = SealBundle::from_state(&running.raft.state())
+    let stored = SealBundle::from_state(&raft.state())
         .map_err(|error| StoreError::Fatal(chain(&error)))?
         .ok_or_else(|| StoreError::Fatal("the keys are missing from storage".to_owned()))?;
-    let (root_key, keyring) = stored.open_whole(&shared.hsm).await.map_err(open_error)?;
+    let (root_key, keyring) = stored.open_whole(hsm).await.map_err(open_error)?;
     Ok((stored, root_key, keyring))
 }
 
 /// The stored form of `keyring`.
 pub(crate) async fn wrap(
-    shared: &Shared,
+    hsm: &Hsm,
     root_key: &RootKey,
     keyring: &Keyring,
     by: WrappedBy,
 ) -> Result<Vec<u8>, StorageError> {
     let encrypted = keyring.encrypt(root_key).map_err(keyring_error)?;
     let wrapped = match by {
-        WrappedBy::AllSeals => shared.hsm.wrap_core(KEYRING, &encrypted).await,
-        WrappedBy::AvailableSeals => shared.hsm.wrap_core_by_any(KEYRING, &encrypted).await,
+        WrappedBy::AllSeals => hsm.wrap_core(KEYRING, &encrypted).await,
+        WrappedBy::AvailableSeals => hsm.wrap_core_by_any(KEYRING, &encrypted).await,
     };
     Ok(wrapped.map_err(wire::hsm_error)?)
 }
@@ -211,29 +211,29 @@ pub(crate) fn fatal(error: &(dyn std::error::Error + 'static)) -> StorageError {
 }
 
 /// Encrypts anew what old keys protect, or a mount whose seal wrap was changed, and forgets keys that protect nothing any more, while this node leads. Runs as long as the node.
-pub(crate) async fn renew(shared: Arc<Shared>, running: Arc<Running>) {
+pub(crate) async fn renew(host: Arc<Host>, key_store: Arc<KeyStore>, serving: Arc<Serving>) {
     let mut pause = IDLE;
     let mut converter = Converter::default();
     let mut setback = Setback::default();
     loop {
         tokio::time::sleep(pause).await;
-        let leads = running.raft.watch().borrow().is_ready_leader;
-        let Some(served) = running.served().filter(|_| leads) else {
+        let leads = key_store.raft.watch().borrow().is_ready_leader;
+        let Some(served) = serving.served().filter(|_| leads) else {
             (pause, setback) = (IDLE, Setback::default());
             continue;
         };
         let began = Instant::now();
         let converted = match converter
-            .step(&served.core, shared.config.disable_sealwrap, began + STEP)
+            .step(&served.core, host.config.disable_sealwrap, began + STEP)
             .await
         {
             // Another node leads, this one stops, or a restore has come.
-            Err(_) if running.served().is_none() || !running.raft.role().is_ready_leader => {
+            Err(_) if serving.served().is_none() || !key_store.raft.role().is_ready_leader => {
                 Ok(false)
             }
             outcome => outcome,
         };
-        let stepped = match renew_some(&shared, &running, &served).await {
+        let stepped = match renew_some(&key_store, &served).await {
             Ok(false) => converted,
             renewed => renewed,
         };
@@ -253,11 +253,7 @@ pub(crate) async fn renew(shared: Arc<Shared>, running: Arc<Running>) {
 }
 
 /// `true`: there may be more to do.
-async fn renew_some(
-    shared: &Shared,
-    running: &Running,
-    served: &Served,
-) -> Result<bool, StorageError> {
+async fn renew_some(key_store: &KeyStore, served: &Served) -> Result<bool, StorageError> {
     let storage = served.core.storage();
     let deadline = Instant::now() + STEP;
     match rewrap::step(storage, clock::now_ms(), deadline).await {
@@ -285,31 +281,31 @@ async fn renew_some(
     }
     let change = |keyring: &mut Keyring| {
         // A restore may have brought other data since, which need the same terms.
-        if served.is_on(&running.raft.state()) && !ReplicationState::of(keyring)?.is_secondary() {
+        if served.is_on(&key_store.raft.state()) && !ReplicationState::of(keyring)?.is_secondary() {
             keyring.retire(&retired);
         }
         Ok(())
     };
-    change_keyring(shared, running, &RequestId::random(), deadline, change).await?;
+    change_keyring(key_store, &RequestId::random(), deadline, change).await?;
     tracing::info!(terms = ?retired, "removed old barrier keys that no stored data needs");
     Ok(false)
 }
 
 /// Rotates whenever it is time and this node leads. Runs as long as the node.
-pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+pub(crate) async fn run(key_store: Arc<KeyStore>, serving: Arc<Serving>) {
     let mut setback = Setback::default();
     loop {
         tokio::time::sleep(jittered(POLL)).await;
-        let failure = rotate_if_due(&shared, &running).await.err();
+        let failure = rotate_if_due(&key_store, &serving).await.err();
         if let Some(why) = setback.lasting(failure.map(|error| chain(&error)), Instant::now()) {
             tracing::error!("rotating the barrier key failed: {why}");
         }
     }
 }
 
-async fn rotate_if_due(shared: &Shared, running: &Running) -> Result<(), StorageError> {
-    let leads = running.raft.watch().borrow().is_ready_leader;
-    let Some(served) = running.served().filter(|_| leads) else {
+async fn rotate_if_due(key_store: &KeyStore, serving: &Serving) -> Result<(), StorageError> {
+    let leads = key_store.raft.watch().borrow().is_ready_leader;
+    let Some(served) = serving.served().filter(|_| leads) else {
         return Ok(());
     };
     if served.keys.dr_role().is_secondary() {
@@ -322,7 +318,7 @@ async fn rotate_if_due(shared: &Shared, running: &Running) -> Result<(), Storage
     };
     tracing::info!("rotating the barrier key because of {why}");
     let deadline = Instant::now() + STEP;
-    match rotate(shared, running, &RequestId::random(), deadline).await {
+    match rotate(key_store, serving, &RequestId::random(), deadline).await {
         // Another node leads, and looks after it.
         Err(StorageError::Store(StoreError::NotLeader)) => Ok(()),
         outcome => outcome,

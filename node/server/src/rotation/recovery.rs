@@ -27,21 +27,21 @@ use strongroom_seal::{
 use zeroize::Zeroizing;
 
 use crate::{
+    handles::KeyStore,
     keys::{
         bundle::{KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle},
         wire,
     },
-    shared::Running,
 };
 
 /// `false`: at least one share is wrong. Asks the HSM, whatever the shares are.
 pub(crate) async fn is_key(
     hsm: &Hsm,
-    running: &Running,
+    key_store: &KeyStore,
     given: &[Zeroizing<Vec<u8>>],
 ) -> Result<bool, StorageError> {
-    let (_, wrapped) = row(running, RECOVERY_KEY).await?;
-    let threshold = sharing(running).await?.threshold;
+    let (_, wrapped) = row(key_store, RECOVERY_KEY).await?;
+    let threshold = sharing(key_store).await?.threshold;
     let record = hsm
         .unwrap_core(RECOVERY_KEY, &wrapped)
         .await
@@ -51,8 +51,8 @@ pub(crate) async fn is_key(
 }
 
 /// How the key is shared now: nodes that have just heard of new shares may have older ones in mind.
-pub(crate) async fn sharing(running: &Running) -> Result<Sharing, StorageError> {
-    let (_, config) = seal_config(running).await?;
+pub(crate) async fn sharing(key_store: &KeyStore) -> Result<Sharing, StorageError> {
+    let (_, config) = seal_config(key_store).await?;
     let Recovery { shares, threshold } = config.recovery();
     Ok(Sharing { shares, threshold })
 }
@@ -78,12 +78,12 @@ pub(crate) fn add_up_to(given: &[Zeroizing<Vec<u8>>], key: &[u8]) -> bool {
 /// What puts `key` in the place of the cluster's.
 pub(crate) async fn rows(
     hsm: &Hsm,
-    running: &Running,
+    key_store: &KeyStore,
     key: &[u8],
     sharing: Sharing,
 ) -> Result<StoredBatch, StorageError> {
-    let (config_at, config) = seal_config(running).await?;
-    let (key_at, _) = row(running, RECOVERY_KEY).await?;
+    let (config_at, config) = seal_config(key_store).await?;
+    let (key_at, _) = row(key_store, RECOVERY_KEY).await?;
     let recovery = Recovery {
         shares: sharing.shares,
         threshold: sharing.threshold,
@@ -97,7 +97,7 @@ pub(crate) async fn rows(
     let config = config
         .to_json()
         .map_err(|error| StoreError::Fatal(chain(&error)))?;
-    let _turn = running.keys_turn.lock().await;
+    let _turn = key_store.turn.lock().await;
     let wrapped = hsm
         .wrap_core_by(version, RECOVERY_KEY, &record)
         .await
@@ -119,17 +119,17 @@ pub(crate) async fn rows(
 /// Encrypts the keyring by a new root key. The keys in it stay.
 pub(crate) async fn rotate_root_key(
     hsm: &Hsm,
-    running: &Running,
+    key_store: &KeyStore,
     request: &RequestId,
     deadline: Instant,
 ) -> Result<(), StorageError> {
     let mut id = request.step("root key");
     loop {
-        let turn = running.keys_turn.lock().await;
+        let turn = key_store.turn.lock().await;
         // Before the keys are read: whoever replaces them meanwhile is noticed.
-        let (keyring_at, _) = row(running, KEYRING).await?;
-        let (root_key_at, _) = row(running, ROOT_KEY).await?;
-        let stored = SealBundle::from_state(&running.raft.state())
+        let (keyring_at, _) = row(key_store, KEYRING).await?;
+        let (root_key_at, _) = row(key_store, ROOT_KEY).await?;
+        let stored = SealBundle::from_state(&key_store.raft.state())
             .map_err(|error| StoreError::Fatal(chain(&error)))?
             .ok_or_else(|| missing(KEYRING))?;
         let (_, keyring) = stored.open_whole(hsm).await.map_err(open_error)?;
@@ -159,7 +159,7 @@ pub(crate) async fn rotate_root_key(
             ..StoredBatch::default()
         });
         command.restores = stored.restores;
-        let applied = running.raft.propose_maintenance(command, deadline).await;
+        let applied = key_store.raft.propose_maintenance(command, deadline).await;
         match wire::committed(applied.map_err(wire::propose_error)?) {
             // Somebody else has changed it, or an earlier copy of this request had to decide again.
             Err(StoreError::CheckFailed) if Instant::now() < deadline => id = id.again(),
@@ -173,15 +173,15 @@ pub(crate) async fn rotate_root_key(
     }
 }
 
-async fn seal_config(running: &Running) -> Result<(u64, SealConfig), StorageError> {
-    let (index, json) = row(running, SEAL_CONFIG).await?;
+async fn seal_config(key_store: &KeyStore) -> Result<(u64, SealConfig), StorageError> {
+    let (index, json) = row(key_store, SEAL_CONFIG).await?;
     let config = SealConfig::from_json(&json).map_err(|error| StoreError::Fatal(chain(&error)))?;
     Ok((index, config))
 }
 
-async fn row(running: &Running, name: &'static str) -> Result<(u64, Vec<u8>), StorageError> {
-    let restores = running.bundle.load().restores;
-    let stored = running.raft.get_at(restores, &core_key(name)).await;
+async fn row(key_store: &KeyStore, name: &'static str) -> Result<(u64, Vec<u8>), StorageError> {
+    let restores = key_store.bundle.load().restores;
+    let stored = key_store.raft.get_at(restores, &core_key(name)).await;
     let stored = stored.map_err(wire::state_error)?;
     let (index, value) = stored.ok_or_else(|| missing(name))?;
     Ok((index, value.to_vec()))

@@ -25,10 +25,10 @@ use std::{
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::{clock, errors::chain};
 use strongroom_core::{ports::ClusterError, request_id::RequestId, seal_wrap};
-use strongroom_raft::fail_point;
+use strongroom_raft::{Raft, fail_point};
 use strongroom_seal::{
     config::{SealConfig, SealKey},
-    hsm::HsmError,
+    hsm::{Hsm, HsmError},
     keyring::RootKey,
     physical::{ConfiguredKey, enabled},
     wrap::is_partial,
@@ -40,8 +40,10 @@ use super::{
     key_agreement::{Step, follow_configuration, give_up, is_abandoned, members_that_lost},
     key_history,
     setback::Setback,
+    state::SealKeyRotation,
 };
 use crate::{
+    handles::{Cluster, KeyStore, Served},
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT},
         replication::ReplicationState,
@@ -49,7 +51,6 @@ use crate::{
     },
     net::cluster_tls,
     process::jittered,
-    shared::{Running, Served, Shared},
 };
 
 /// How often the seal key's state is polled; a request for a new key ends the wait early.
@@ -61,32 +62,39 @@ const NEEDS_UNSEAL_KEYS: &str = "the new seal key becomes active when every node
     even if the node is unsealed)";
 
 /// Takes part in the replacement of the seal key, and leads it while this node leads. Runs as long as the node.
-pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
     let mut last_why = String::new();
     let mut setback = Setback::default();
     let mut looked = Instant::now();
     let mut inherits = true;
     loop {
         tokio::select! {
-            () = running.seal_key_wanted.notified() => {}
+            () = rotation.wanted.notified() => {}
             () = tokio::time::sleep(jittered(POLL)) => {}
         }
-        let Some(served) = running.served() else {
+        let Some(served) = rotation.serving.served() else {
             continue;
         };
-        let said = say_what_is_there(&shared, &running, &served, &mut looked).await;
-        let leads = running.raft.watch().borrow().is_ready_leader;
+        let said = say_what_is_there(
+            &rotation.host,
+            &rotation.cluster,
+            &rotation.key_store,
+            &served,
+            &mut looked,
+        )
+        .await;
+        let leads = rotation.cluster.raft.watch().borrow().is_ready_leader;
         let outcome = match said {
-            Ok(()) if leads => advance(&shared, &running, &served, &mut inherits).await,
+            Ok(()) if leads => advance(&rotation, &served, &mut inherits).await,
             said => said.map(|()| None),
         };
         let (why, is_trouble) = match outcome {
             Ok(waits_for) => (waits_for, false),
             // A restore has come in between.
-            Err(_) if !served.is_on(&running.raft.state()) => continue,
+            Err(_) if !served.is_on(&rotation.cluster.raft.state()) => continue,
             Err(why) => (Some(why), true),
         };
-        running.seal_key_trouble.store(why.clone().map(Arc::new));
+        rotation.trouble.store(why.clone().map(Arc::new));
         let why = why.unwrap_or_default();
         // Once per cause, or it fills the log.
         if let Some(why) = setback.lasting(is_trouble.then(|| why.clone()), Instant::now()) {
@@ -100,42 +108,41 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
 
 /// Takes the next step, if there is one; `Some`: what it waits for. `inherits`: this process has not prepared a key yet.
 async fn advance(
-    shared: &Shared,
-    running: &Running,
+    rotation: &SealKeyRotation,
     served: &Served,
     inherits: &mut bool,
 ) -> Result<Option<String>, String> {
-    let rows = Rows::read(running)?;
+    let rows = Rows::read(&rotation.cluster.raft)?;
     let config = rows.config()?;
     let recorded = key_history::record(served.core.storage(), &config).await;
     recorded.map_err(failed)?;
-    let seals = shared.hsm.seals();
-    let unlike = || members_without(running, served, |found| found.seals == seals);
+    let seals = rotation.host.hsm.seals();
+    let unlike = || members_without(&rotation.key_store, served, |found| found.seals == seals);
     if let Some(key) = config.prepared() {
         // After break-glass, a new seal may have the name of the one that the key was lost with.
         let is_lost = *inherits
-            && shared.hsm.has_break_glass_key(&config)
-            && running.bundle.load().config == config
-            && !shared.hsm.has_key(key.version);
+            && rotation.host.hsm.has_break_glass_key(&config)
+            && rotation.key_store.bundle.load().config == config
+            && !rotation.host.hsm.has_key(key.version);
         if is_lost
             || (key.seals() != seals && unlike().await.map_err(failed)?.is_empty())
-            || is_abandoned(shared, running, &config, key).await
+            || is_abandoned(&rotation.reporter, &config, key).await
         {
-            return abandon(running, &rows, &config, key).await;
+            return abandon(&rotation.cluster.raft, &rows, &config, key).await;
         }
-        return activate(shared, running, served, &rows, &config, key).await;
+        return activate(rotation, served, &rows, &config, key).await;
     }
     let intent = rows.intent()?;
     if let Some(intent) = &intent
-        && is_abandoned(shared, running, &config, intent).await
+        && is_abandoned(&rotation.reporter, &config, intent).await
     {
-        return abandon(running, &rows, &config, intent).await;
+        return abandon(&rotation.cluster.raft, &rows, &config, intent).await;
     }
-    let allowed = shared.seals.borrow().require_level(config.level());
+    let allowed = rotation.host.seals.borrow().require_level(config.level());
     if let Err(why) = allowed {
         return Ok(Some(why));
     }
-    if shared.hsm.has_other_seals(&config) && !shared.hsm.moves(&config) {
+    if rotation.host.hsm.has_other_seals(&config) && !rotation.host.hsm.moves(&config) {
         let unlike = unlike().await.map_err(failed)?;
         if !unlike.is_empty() {
             return Ok(Some(format!(
@@ -146,47 +153,67 @@ async fn advance(
         }
     }
     let Some(intent) = intent else {
-        let step = match shared.hsm.plan_next(&config, false).await.map_err(failed)? {
+        let step = match rotation
+            .host
+            .hsm
+            .plan_next(&config, false)
+            .await
+            .map_err(failed)?
+        {
             Some(intent) => Some(Step::Intent(Box::new(intent))),
-            None => follow_configuration(shared, running, &rows, &config).await?,
+            None => follow_configuration(&rotation.reporter, &rows, &config).await?,
         };
         return match step {
             Some(Step::Intent(intent)) => {
-                record(running, &rows, &intent, &RequestId::random(), STEP).await?;
+                record(
+                    &rotation.cluster.raft,
+                    &rows,
+                    &intent,
+                    &RequestId::random(),
+                    STEP,
+                )
+                .await?;
                 // Its row has a log index now.
-                Box::pin(advance(shared, running, served, inherits)).await
+                Box::pin(advance(rotation, served, inherits)).await
             }
             Some(Step::Done) => Ok(None),
-            Some(Step::Waits(why)) => complete_keyring(shared, running, &rows)
+            Some(Step::Waits(why)) => complete_keyring(&rotation.key_store, &rows)
                 .await
                 .map(|()| Some(why)),
-            None => complete_keyring(shared, running, &rows)
+            None => complete_keyring(&rotation.key_store, &rows)
                 .await
                 .map(|()| None),
         };
     };
-    if !take_operators_key(shared, running).await? {
+    if !take_operators_key(&rotation.cluster.raft, &rotation.host).await? {
         return Ok(Some(format!(
             "{NEEDS_UNSEAL_KEYS}; waiting for {} first",
-            shared.config.storage.node_id
+            rotation.host.config.storage.node_id
         )));
     }
-    prepare(shared, running, &rows, &config, &intent).await?;
+    prepare(
+        &rotation.cluster.raft,
+        &rotation.host.hsm,
+        &rows,
+        &config,
+        &intent,
+    )
+    .await?;
     fail_point("seal-prepared");
     *inherits = false;
     // This node finds it now, too.
-    running.seal_key_wanted.notify_one();
+    rotation.wanted.notify_one();
     Ok(None)
 }
 
 /// Gives up `key`, which is prepared or the intent.
 async fn abandon(
-    running: &Running,
+    raft: &Raft,
     rows: &Rows,
     config: &SealConfig,
     key: &SealKey,
 ) -> Result<Option<String>, String> {
-    give_up(running, rows, config).await?;
+    give_up(raft, rows, config).await?;
     tracing::info!(
         version = key.version,
         label = key.label,
@@ -197,8 +224,7 @@ async fn abandon(
 
 /// Steps 3 and 4, for the prepared `key`; `Some`: what they wait for.
 async fn activate(
-    shared: &Shared,
-    running: &Running,
+    rotation: &SealKeyRotation,
     served: &Served,
     rows: &Rows,
     config: &SealConfig,
@@ -211,16 +237,19 @@ async fn activate(
             "the new seal key cannot be used for direct seal wrap: {why}; it becomes active when {user}"
         )));
     }
-    let lacking = members_without(running, served, |found| found.prepared == key.version).await;
+    let lacking = members_without(&rotation.key_store, served, |found| {
+        found.prepared == key.version
+    })
+    .await;
     let mut lacking = lacking.map_err(failed)?;
-    if !lacking.is_empty() && shared.config.seal.is_opened_by_hand() && config.rekeys() > 0 {
+    if !lacking.is_empty() && rotation.host.config.seal.is_opened_by_hand() && config.rekeys() > 0 {
         return Ok(Some(format!(
             "{NEEDS_UNSEAL_KEYS}; waiting for {}",
             lacking.join(", ")
         )));
     }
     if lacking.is_empty() {
-        lacking = members_that_lost(shared, running, key).await;
+        lacking = members_that_lost(&rotation.reporter, key).await;
     }
     if !lacking.is_empty() {
         return Ok(Some(format!(
@@ -230,26 +259,26 @@ async fn activate(
         )));
     }
     // Who sees the commit before this returns must not take the waiting for the reason of a failure.
-    running.seal_key_trouble.store(None);
+    rotation.trouble.store(None);
     fail_point("seal-found");
-    take_over(shared, running, served, rows, config).await?;
+    take_over(&rotation.cluster, &rotation.key_store, served, rows, config).await?;
     Ok(None)
 }
 
 /// Has all seals wrap a keyring that a restore or DR replication stored while one was away.
-async fn complete_keyring(shared: &Shared, running: &Running, rows: &Rows) -> Result<(), String> {
+async fn complete_keyring(key_store: &KeyStore, rows: &Rows) -> Result<(), String> {
     if !is_partial(rows.part(KEYRING)?) {
         return Ok(());
     }
     let (id, deadline) = (RequestId::random(), Instant::now() + STEP);
-    rotation::change_keyring(shared, running, &id, deadline, |_| Ok(()))
+    rotation::change_keyring(key_store, &id, deadline, |_| Ok(()))
         .await
         .map_err(failed)
 }
 
 /// Step 1.
 async fn record(
-    running: &Running,
+    raft: &Raft,
     rows: &Rows,
     intent: &SealKey,
     id: &RequestId,
@@ -261,15 +290,15 @@ async fn record(
         puts: vec![(SEAL_INTENT, json)],
         deletes: Vec::new(),
     };
-    rows.commit(running, change, id, patience).await?;
+    rows.commit(raft, change, id, patience).await?;
     fail_point("seal-intent");
     Ok(())
 }
 
 /// Step 2.
 async fn prepare(
-    shared: &Shared,
-    running: &Running,
+    raft: &Raft,
+    hsm: &Hsm,
     rows: &Rows,
     config: &SealConfig,
     intent: &SealKey,
@@ -279,7 +308,7 @@ async fn prepare(
         puts: Vec::new(),
         deletes: vec![SEAL_INTENT],
     };
-    let established = shared.hsm.establish_key(intent).await;
+    let established = hsm.establish_key(intent).await;
     let outcome = match established {
         Ok(key) => {
             fail_point("seal-key-made");
@@ -300,9 +329,7 @@ async fn prepare(
         Err(error) if may_pass(&error) => return Err(failed(error)),
         Err(error) => Err(failed(error)),
     };
-    let committed = rows
-        .commit(running, change, &RequestId::random(), STEP)
-        .await;
+    let committed = rows.commit(raft, change, &RequestId::random(), STEP).await;
     outcome.and(committed)
 }
 
@@ -319,8 +346,8 @@ fn may_pass(error: &HsmError) -> bool {
 
 /// Step 4.
 async fn take_over(
-    shared: &Shared,
-    running: &Running,
+    cluster: &Cluster,
+    key_store: &KeyStore,
     served: &Served,
     rows: &Rows,
     config: &SealConfig,
@@ -328,11 +355,11 @@ async fn take_over(
     let (Some(next), Some(after)) = (config.prepared(), config.taken_over()) else {
         return Ok(());
     };
-    let hsm = &shared.hsm;
+    let hsm = &key_store.hsm;
     let change = {
-        let _turn = running.keys_turn.lock().await;
+        let _turn = key_store.turn.lock().await;
         // Opening the keys in `rows` would put them in the place of the restored ones.
-        if !served.is_on(&running.raft.state()) {
+        if !served.is_on(&cluster.raft.state()) {
             return Err("a restore has replaced the data".to_owned());
         }
         let after = hsm
@@ -350,7 +377,7 @@ async fn take_over(
         {
             rotation::add_term(served, &mut keyring).map_err(failed)?;
         }
-        let ca = cluster_tls::generate_ca(&running.cluster_id).map_err(failed)?;
+        let ca = cluster_tls::generate_ca(&cluster.id).map_err(failed)?;
         keyring.prepare_ca(&ca.certificate, &ca.key);
         let keyring = keyring.encrypt(&root_key).map_err(failed)?;
         let mut wrapped = vec![(SEAL_CONFIG, after.to_json().map_err(failed)?)];
@@ -368,7 +395,7 @@ async fn take_over(
             deletes: Vec::new(),
         }
     };
-    rows.commit(running, change, &RequestId::random(), STEP)
+    rows.commit(&cluster.raft, change, &RequestId::random(), STEP)
         .await?;
     fail_point("seal-taken-over");
     served.keys.catch_up().await.map_err(failed)?;
@@ -393,38 +420,37 @@ fn names_former_key(config: &SealConfig, configured: &[ConfiguredKey]) -> bool {
 
 /// Has the seal key replaced by a new one; `Some`: what that waits for. Once for each `request`, however often it comes.
 pub(crate) async fn replace(
-    shared: &Shared,
-    running: &Running,
+    rotation: &SealKeyRotation,
     request: &RequestId,
     deadline: Instant,
 ) -> Result<Option<String>, ClusterError> {
     let unavailable = |why: String| ClusterError::Unavailable(why);
-    if !running.raft.watch().borrow().is_ready_leader {
+    if !rotation.cluster.raft.watch().borrow().is_ready_leader {
         return Err(ClusterError::NotLeader);
     }
     let mut version = 0;
-    let earlier = running.raft.outcome(request.bytes()).await;
+    let earlier = rotation.cluster.raft.outcome(request.bytes()).await;
     if earlier
         .map_err(|error| unavailable(chain(&error)))?
         .is_none()
     {
-        let rows = Rows::read(running).map_err(unavailable)?;
+        let rows = Rows::read(&rotation.cluster.raft).map_err(unavailable)?;
         let config = rows.config().map_err(unavailable)?;
         if config.prepared().is_some() || rows.intent().map_err(unavailable)?.is_some() {
             let why = "a seal key rotation is already in progress; sys/sealwrap/rewrap shows its progress, and DELETE sys/rotate/seal \
                 cancels it";
             return Err(ClusterError::Refused(why.to_owned()));
         }
-        if shared.hsm.has_other_seals(&config) {
+        if rotation.host.hsm.has_other_seals(&config) {
             let why = "the leader is configured with different seals than the cluster uses; that migration already creates a new seal key";
             return Err(ClusterError::Refused(why.to_owned()));
         }
-        if names_former_key(&config, &shared.hsm.configured_keys()) {
+        if names_former_key(&config, &rotation.host.hsm.configured_keys()) {
             let why = "the leader is configured with a previous seal key; configure the active one, or wait until the cluster has changed \
                 back";
             return Err(ClusterError::Refused(why.to_owned()));
         }
-        let planned = shared.hsm.plan_next(&config, true).await;
+        let planned = rotation.host.hsm.plan_next(&config, true).await;
         let planned = planned.map_err(|error| {
             let why = chain(&error);
             if may_pass(&error) {
@@ -435,7 +461,7 @@ pub(crate) async fn replace(
         })?;
         if let Some(intent) = planned {
             version = intent.version;
-            record(running, &rows, &intent, request, STEP)
+            record(&rotation.cluster.raft, &rows, &intent, request, STEP)
                 .await
                 .map_err(unavailable)?;
         }
@@ -443,12 +469,12 @@ pub(crate) async fn replace(
     let until = deadline.min(Instant::now() + WAITS);
     let mut is_dropped = false;
     loop {
-        running.seal_key_wanted.notify_one();
+        rotation.wanted.notify_one();
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let rows = Rows::read(running).map_err(unavailable)?;
+        let rows = Rows::read(&rotation.cluster.raft).map_err(unavailable)?;
         let config = rows.config().map_err(unavailable)?;
         let is_prepared = config.prepared().is_some();
-        let trouble = running.seal_key_trouble.load_full();
+        let trouble = rotation.trouble.load_full();
         match (
             is_prepared || rows.intent().map_err(unavailable)?.is_some(),
             trouble,

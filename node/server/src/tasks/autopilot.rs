@@ -14,7 +14,7 @@ use strongroom_raft::{
     Autopilot, AutopilotStatus, MembershipError, Next, PeerInfo, Raft, ServerHealth, TransferError,
 };
 
-use crate::shared::Running;
+use crate::handles::{Cluster, Serving};
 
 /// The leader looks this often whether the settings are still those it goes by.
 const LOOK: Duration = Duration::from_secs(10);
@@ -110,20 +110,20 @@ pub(crate) fn settings(config: &AutopilotConfig) -> Autopilot {
 
 /// Keeps Raft's autopilot at the stored settings whenever this node leads, and ends what only a leader may have in progress once
 /// another one does.
-pub(crate) async fn follow_leadership(running: Arc<Running>) {
-    let mut role = running.raft.watch();
+pub(crate) async fn follow_leadership(cluster: Arc<Cluster>, serving: Arc<Serving>) {
+    let mut role = cluster.raft.watch();
     let mut last_why = String::new();
     loop {
         let now = *role.borrow_and_update();
-        let another = now.leader.is_some_and(|leader| leader != running.raft_id);
-        if let Some(core) = running.core().filter(|_| another) {
+        let another = now.leader.is_some_and(|leader| leader != cluster.raft_id);
+        if let Some(core) = serving.core().filter(|_| another) {
             core.attempts().forget().await;
         }
         let leads = now.is_ready_leader;
-        if let Some(core) = running.core().filter(|_| leads) {
+        if let Some(core) = serving.core().filter(|_| leads) {
             match AutopilotConfig::load(core.storage()).await {
                 Ok((config, _)) => {
-                    running.raft.set_autopilot(settings(&config));
+                    cluster.raft.set_autopilot(settings(&config));
                     last_why.clear();
                 }
                 Err(error) => {

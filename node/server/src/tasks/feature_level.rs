@@ -17,7 +17,7 @@ use strongroom_seal::{
 };
 
 use super::startup_files;
-use crate::shared::Running;
+use crate::handles::{KeyStore, Serving};
 
 const POLL: Duration = Duration::from_millis(100);
 
@@ -45,7 +45,8 @@ pub(crate) async fn record(dir: &Path, level: u32) -> Result<u32, String> {
 pub(crate) async fn follow(
     dir: &Path,
     identity: &strongroom_raft::Identity,
-    running: &Running,
+    key_store: &KeyStore,
+    serving: &Serving,
 ) -> String {
     let key = core_key(SEAL_CONFIG);
     // The count of restores and the log index of the row that `level` is from.
@@ -53,15 +54,15 @@ pub(crate) async fn follow(
     let mut last_error = String::new();
     let mut scrubs = 0;
     loop {
-        let before = std::mem::replace(&mut scrubs, running.raft.integrity_stats().scrubs);
+        let before = std::mem::replace(&mut scrubs, key_store.raft.integrity_stats().scrubs);
         if before != scrubs
-            && let Err(error) = startup_files::rewrite(dir, identity, running).await
+            && let Err(error) = startup_files::rewrite(dir, identity, key_store, serving).await
         {
             tracing::warn!(%error, "node.json and seal.json were not rewritten after the scrub");
         }
-        let restores = running.raft.state().restores();
+        let restores = key_store.raft.state().restores();
         // A failed read means a restore or a shutdown; storage failures are reported by Raft.
-        if let Ok(Some((index, json))) = running.raft.get_at(restores, &key).await
+        if let Ok(Some((index, json))) = key_store.raft.get_at(restores, &key).await
             && seen != Some((restores, index))
         {
             match SealConfig::from_json(&json) {
@@ -73,7 +74,7 @@ pub(crate) async fn follow(
                 Err(ConfigError::Parse(_) | ConfigError::Content(_)) => {}
             }
         }
-        let known = running.raft.recorded_level();
+        let known = key_store.raft.recorded_level();
         let recorded = if level > known {
             record(dir, level).await
         } else {
@@ -81,12 +82,12 @@ pub(crate) async fn follow(
         };
         match recorded {
             Ok(recorded) => {
-                if let Some(served) = running.core.load_full()
+                if let Some(served) = serving.current.load_full()
                     && seen.is_some_and(|(restores, _)| restores == served.restores)
                 {
                     served.core.storage().raise_feature_level(level);
                 }
-                running.raft.set_recorded_level(recorded);
+                key_store.raft.set_recorded_level(recorded);
             }
             Err(error) if error == last_error => {}
             Err(error) => {

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use arc_swap::ArcSwapOption;
 use strongroom_base::clock;
 use strongroom_config::Telemetry;
 use strongroom_core::{
@@ -12,7 +13,7 @@ use strongroom_core::{
     usage::{Census, Usage},
 };
 
-use crate::shared::Running;
+use crate::handles::Serving;
 
 static LEADERSHIP_LOST: Timer = Timer::new(
     "vault.core.leadership_lost",
@@ -30,21 +31,30 @@ const PAUSE_FACTOR: u32 = 50;
 /// Longest pause: alerts depend on the result.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
+/// What the cluster stores; on the leader only.
+#[derive(Default)]
+pub(crate) struct Counts {
+    /// The last count of leases and tokens.
+    pub(crate) usage: ArcSwapOption<Usage>,
+    /// The last collection of usage gauges.
+    pub(crate) census: ArcSwapOption<Census>,
+}
+
 /// Runs as long as the node.
-pub(crate) async fn run(running: Arc<Running>, settings: Telemetry) {
+pub(crate) async fn run(serving: Arc<Serving>, counts: Arc<Counts>, settings: Telemetry) {
     LEADERSHIP_LOST.register();
     STEP_DOWN.register();
     tokio::select! {
-        () = lead(&running, &settings) => {}
-        () = follow_mounts(&running) => {}
+        () = lead(&serving, &counts, &settings) => {}
+        () = follow_mounts(&serving) => {}
     }
 }
 
 /// Route timers disappear with their mount, which a follower without requests would keep in memory. Never returns.
-async fn follow_mounts(running: &Running) {
+async fn follow_mounts(serving: &Serving) {
     loop {
         tokio::time::sleep(COUNT_EVERY).await;
-        if let Some(core) = running.core()
+        if let Some(core) = serving.core()
             && let Err(error) = core.mounts().current(core.storage()).await
         {
             tracing::debug!(%error, "reading the mount table for metrics failed");
@@ -53,8 +63,8 @@ async fn follow_mounts(running: &Running) {
 }
 
 /// Counts whenever this node is the leader.
-async fn lead(running: &Running, settings: &Telemetry) {
-    let mut role = running.raft.watch();
+async fn lead(serving: &Serving, counts: &Counts, settings: &Telemetry) {
+    let mut role = serving.raft.watch();
     loop {
         let leads = role.wait_for(|role| role.is_ready_leader).await;
         let Ok(term) = leads.map(|role| role.term) else {
@@ -63,20 +73,20 @@ async fn lead(running: &Running, settings: &Telemetry) {
         let _tenure = LEADERSHIP_LOST.start();
         tokio::select! {
             _ = role.wait_for(|role| !role.is_ready_leader || role.term != term) => {}
-            () = count(running, settings) => {}
-            () = collect(running, settings) => {}
+            () = count(serving, counts, settings) => {}
+            () = collect(serving, counts, settings) => {}
         }
-        running.usage.store(None);
-        running.census.store(None);
+        counts.usage.store(None);
+        counts.census.store(None);
     }
 }
 
-/// Keeps [`Running::usage`] current. Never returns.
-async fn count(running: &Running, settings: &Telemetry) {
+/// Keeps [`Counts::usage`] current. Never returns.
+async fn count(serving: &Serving, counts: &Counts, settings: &Telemetry) {
     loop {
         let began = Instant::now();
-        let Some(core) = running.core() else {
-            running.usage.store(None);
+        let Some(core) = serving.core() else {
+            counts.usage.store(None);
             tokio::time::sleep(Duration::from_secs(1)).await;
             continue;
         };
@@ -85,20 +95,20 @@ async fn count(running: &Running, settings: &Telemetry) {
         if let Err(error) = &usage {
             tracing::debug!(%error, "counting leases and tokens for metrics failed");
         }
-        running.usage.store(usage.ok().map(Arc::new));
+        counts.usage.store(usage.ok().map(Arc::new));
         let pause = began.elapsed().saturating_mul(PAUSE_FACTOR);
         tokio::time::sleep(pause.clamp(COUNT_EVERY, LONGEST_PAUSE)).await;
     }
 }
 
-/// Keeps [`Running::census`] current. Never returns.
-async fn collect(running: &Running, settings: &Telemetry) {
+/// Keeps [`Counts::census`] current. Never returns.
+async fn collect(serving: &Serving, counts: &Counts, settings: &Telemetry) {
     let Some(period) = settings.usage_gauge_period else {
         return std::future::pending().await;
     };
     loop {
-        let Some(core) = running.core() else {
-            running.census.store(None);
+        let Some(core) = serving.core() else {
+            counts.census.store(None);
             tokio::time::sleep(Duration::from_secs(1)).await;
             continue;
         };
@@ -112,7 +122,7 @@ async fn collect(running: &Running, settings: &Telemetry) {
                 period.min(LONGEST_PAUSE)
             }
         };
-        running.census.store(census.ok().map(Arc::new));
+        counts.census.store(census.ok().map(Arc::new));
         tokio::time::sleep(pause).await;
     }
 }

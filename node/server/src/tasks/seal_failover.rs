@@ -29,9 +29,9 @@ use tokio::{
 };
 
 use crate::{
+    handles::{Cluster, KeyStore},
     keys::bundle::SealBundle,
     rotation::key_report,
-    shared::{Running, Shared},
 };
 
 const POLL: Duration = Duration::from_millis(250);
@@ -88,21 +88,19 @@ impl Failover {
 }
 
 /// Never returns.
-pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
-    let state = &running.seal_failover;
+pub(crate) async fn run(cluster: Arc<Cluster>, key_store: Arc<KeyStore>, state: Arc<Failover>) {
     let mut due = Instant::now() + GRACE;
     loop {
         let is_requested = timeout(POLL, state.requested.notified()).await.is_ok();
-        let health = shared.seal_health(&shared.phase.load());
-        let is_lost =
-            !matches!(health, Health::Ok | Health::Locked) || has_wrong_keys(&shared, &running);
+        let health = key_store.seal_health();
+        let is_lost = !matches!(health, Health::Ok | Health::Locked) || has_wrong_keys(&key_store);
         state.is_lost.store(is_lost, Ordering::Relaxed);
-        if !is_lost || !running.raft.role().is_ready_leader {
+        if !is_lost || !cluster.raft.role().is_ready_leader {
             state.is_stranded.store(false, Ordering::Relaxed);
             due = Instant::now() + GRACE;
         }
         if is_requested || Instant::now() >= due {
-            let outcome = attempt(&shared, &running).await;
+            let outcome = attempt(&cluster, &key_store).await;
             let is_stranded = outcome == SealFailover::Impossible;
             state.is_stranded.store(is_stranded, Ordering::Relaxed);
             state.outcome.send_replace(outcome);
@@ -111,21 +109,21 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
     }
 }
 
-fn has_wrong_keys(shared: &Shared, running: &Running) -> bool {
-    running.keys_are_old.load(Ordering::Relaxed) || shared.failed_proof().is_some()
+fn has_wrong_keys(key_store: &KeyStore) -> bool {
+    key_store.are_old.load(Ordering::Relaxed) || key_store.failed_proof().is_some()
 }
 
-async fn attempt(shared: &Shared, running: &Running) -> SealFailover {
-    let leads = || running.raft.role().is_ready_leader;
+async fn attempt(cluster: &Cluster, key_store: &KeyStore) -> SealFailover {
+    let leads = || cluster.raft.role().is_ready_leader;
     if !leads() {
         return SealFailover::OtherLeader;
     }
-    let mut candidates = running.raft.status().members;
-    candidates.retain(|it| it.voter && it.raft_id != running.raft_id && !it.info.leader_ineligible);
+    let mut candidates = cluster.raft.status().members;
+    candidates.retain(|it| it.voter && it.raft_id != cluster.raft_id && !it.info.leader_ineligible);
     if candidates.is_empty() {
         return SealFailover::Impossible;
     }
-    if seal_works(shared, running).await {
+    if seal_works(key_store).await {
         return SealFailover::SealWorks;
     }
     let until = Instant::now() + TRANSFER_TIMEOUT;
@@ -133,14 +131,14 @@ async fn attempt(shared: &Shared, running: &Running) -> SealFailover {
         let mut checks = FuturesUnordered::new();
         for member in &candidates {
             let (id, name) = (member.raft_id, member.info.name.clone());
-            checks.push(async move { can_lead(running, id).await.then_some(name) });
+            checks.push(async move { can_lead(cluster, key_store, id).await.then_some(name) });
         }
         let mut failure = None;
         // The first to pass is taken, so a member that is down delays nothing.
         while let Some(checked) = checks.next().await {
             let Some(name) = checked else { continue };
             let (next, deadline) = (Next::Named(name), Instant::now() + TRANSFER_TIMEOUT);
-            match running.raft.transfer_leader(next, deadline).await {
+            match cluster.raft.transfer_leader(next, deadline).await {
                 Ok(()) => {
                     tracing::info!("this node cannot use its HSM or seal; transferred leadership");
                     return SealFailover::OtherLeader;
@@ -162,26 +160,26 @@ async fn attempt(shared: &Shared, running: &Running) -> SealFailover {
 }
 
 /// Whether one of this node's seals proves the active key now.
-async fn seal_works(shared: &Shared, running: &Running) -> bool {
-    if has_wrong_keys(shared, running) {
+async fn seal_works(key_store: &KeyStore) -> bool {
+    if has_wrong_keys(key_store) {
         return false;
     }
-    let bundle = running.bundle.load_full();
+    let bundle = key_store.bundle.load_full();
     let config = &bundle.config;
     // Such a key is in memory, and serves requests without its key server.
     if config.active_parts().any(|part| part.kept.is_some()) {
         return true;
     }
     // A full queue would follow the leadership to the next node.
-    let proof = timeout(PROBE_TIMEOUT, shared.hsm.try_any_seal(config)).await;
+    let proof = timeout(PROBE_TIMEOUT, key_store.hsm.try_any_seal(config)).await;
     matches!(proof, Ok(Ok(()) | Err(HsmError::Overloaded)))
 }
 
 /// Whether the member is healthy, and one of its seals proves the active key now.
-async fn can_lead(running: &Running, member: u64) -> bool {
+async fn can_lead(cluster: &Cluster, key_store: &KeyStore, member: u64) -> bool {
     let deadline = Instant::now() + PROBE_TIMEOUT;
-    let keys_are_old = running.keys_are_old.load(Ordering::Relaxed);
-    let Ok(Some(newest)) = SealBundle::from_state(&running.raft.state()) else {
+    let keys_are_old = key_store.are_old.load(Ordering::Relaxed);
+    let Ok(Some(newest)) = SealBundle::from_state(&cluster.raft.state()) else {
         return false;
     };
     // A member may lag a moment behind a rotation, which matters only if that is what this node fails at.
@@ -189,13 +187,13 @@ async fn can_lead(running: &Running, member: u64) -> bool {
     let Ok(request) = Request::get(HEALTH).body(Bytes::new()) else {
         return false;
     };
-    let health = running.forwarder.ask_member(member, request, deadline);
+    let health = cluster.forwarder.ask_member(member, request, deadline);
     if !health.await.is_ok_and(|it| it.status() == StatusCode::OK) {
         return false;
     }
     let mut proofs = FuturesUnordered::new();
     for part in newest.config.active_parts() {
-        proofs.push(key_report::prove_on(running, member, part, deadline));
+        proofs.push(key_report::prove_on(cluster, member, part, deadline));
     }
     while let Some(proved) = proofs.next().await {
         if proved.is_some_and(|index| index >= min_index) {

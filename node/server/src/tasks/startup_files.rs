@@ -5,21 +5,25 @@ use std::path::Path;
 use strongroom_base::errors::chain;
 use strongroom_raft::Identity;
 
-use crate::{keys::bundle::SealBundle, shared::Running};
+use crate::{
+    handles::{KeyStore, Serving},
+    keys::bundle::SealBundle,
+};
 
 /// Only for the task that records the feature level, which is the other writer of `node.json`.
 pub(super) async fn rewrite(
     dir: &Path,
     identity: &Identity,
-    running: &Running,
+    key_store: &KeyStore,
+    serving: &Serving,
 ) -> Result<(), String> {
     // Whoever else writes `seal.json` holds the turn, or runs while the node does not serve.
-    let turn = running.keys_turn.try_lock();
-    let bundle = (turn.is_ok() && running.served().is_some()).then(|| running.bundle.load_full());
+    let turn = key_store.turn.try_lock();
+    let bundle = (turn.is_ok() && serving.served().is_some()).then(|| key_store.bundle.load_full());
     let (dir, identity, level) = (
         dir.to_owned(),
         identity.clone(),
-        running.raft.recorded_level(),
+        key_store.raft.recorded_level(),
     );
     let write = move || {
         identity

@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Duration};
 use strongroom_base::clock;
 use strongroom_core::{Broom, core::Core};
 
-use crate::shared::Running;
+use crate::handles::Serving;
 
 /// Between two rounds, unless somebody wants one sooner.
 const EVERY: Duration = Duration::from_secs(1);
 
 /// Runs as long as the node.
-pub(crate) async fn sweep(running: Arc<Running>) {
+pub(crate) async fn sweep(serving: Arc<Serving>) {
     // What was swept with, and for which data.
     let mut broom: Option<(Arc<Core>, Broom)> = None;
     loop {
@@ -22,8 +22,8 @@ pub(crate) async fn sweep(running: Arc<Running>) {
             }
             None => tokio::time::sleep(EVERY).await,
         }
-        let leads = running.raft.watch().borrow().is_ready_leader;
-        let Some(core) = running.core().filter(|_| leads) else {
+        let leads = serving.raft.watch().borrow().is_ready_leader;
+        let Some(core) = serving.core().filter(|_| leads) else {
             broom = None;
             continue;
         };

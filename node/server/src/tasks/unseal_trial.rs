@@ -12,17 +12,18 @@ use std::{
     time::{Duration, Instant},
 };
 
+use arc_swap::ArcSwapOption;
 use strongroom_base::{clock, errors::chain};
 use strongroom_core::ports::{SealTrial, UnsealTrial};
-use strongroom_seal::hsm::Health;
+use strongroom_seal::hsm::{Health, Hsm};
 
 use crate::{
+    handles::{Host, KeyStore, Serving},
     keys::{
         bundle::SealBundle,
         trial::{Obstacle, try_keys},
     },
     process::jittered,
-    shared::{Running, Shared},
 };
 
 /// Between two trials while all is well: three calls of the HSM.
@@ -30,18 +31,26 @@ const CALM: Duration = Duration::from_secs(60);
 /// The same at first, and after one that has failed.
 const SOON: Duration = Duration::from_secs(5);
 
+/// The result of the last trial.
+pub(crate) type LastTrial = ArcSwapOption<UnsealTrial>;
+
 /// Opens the keys of seals that were away, as soon as they are back. Never returns.
-pub(crate) async fn mend(shared: Arc<Shared>) {
+pub(crate) async fn mend(hsm: Hsm) {
     loop {
         tokio::time::sleep(jittered(SOON)).await;
-        shared.hsm.mend().await;
+        hsm.mend().await;
     }
 }
 
 /// Tries again and again. Never returns.
-pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+pub(crate) async fn run(
+    host: Arc<Host>,
+    key_store: Arc<KeyStore>,
+    serving: Arc<Serving>,
+    last_trial: Arc<LastTrial>,
+) {
     // Where operators unseal the nodes, none could do it by itself.
-    if shared.config.seal.is_opened_by_hand() || shared.config.break_glass {
+    if host.config.seal.is_opened_by_hand() || host.config.break_glass {
         return std::future::pending().await;
     }
     // When all was well last, and with the keys of which log index.
@@ -49,52 +58,52 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
     let mut reinitialized: Option<Instant> = None;
     loop {
         tokio::time::sleep(jittered(SOON)).await;
-        let bundle = running.bundle.load_full();
+        let bundle = key_store.bundle.load_full();
         let is_calm = well.is_some_and(|(at, index)| at.elapsed() < CALM && index == bundle.index);
         // A restore or a rotation has replaced the keys.
         let is_disturbed =
-            || running.served().is_none() || running.bundle.load().index != bundle.index;
+            || serving.served().is_none() || key_store.bundle.load().index != bundle.index;
         let is_suspect =
-            !shared.hsm.seals_away(&bundle.config).is_empty() || shared.failed_proof().is_some();
+            !host.hsm.seals_away(&bundle.config).is_empty() || key_store.failed_proof().is_some();
         if is_disturbed() || (is_calm && !is_suspect) {
             continue;
         }
-        let known = running.unseal_trial.load_full();
-        let outcome = try_keys(&shared.hsm, &bundle).await;
+        let known = last_trial.load_full();
+        let outcome = try_keys(&host.hsm, &bundle).await;
         let why = outcome.as_ref().err().map(ToString::to_string);
-        let tried = try_all(&shared, &bundle, why, known.as_deref()).await;
+        let tried = try_all(&host.hsm, &bundle, why, known.as_deref()).await;
         if is_disturbed() {
             continue;
         }
         tell(&tried, known.is_none());
         let is_well = tried.why.is_none() && tried.seals.iter().all(|seal| seal.why.is_none());
         well = is_well.then(|| (Instant::now(), bundle.index));
-        running.unseal_trial.store(Some(Arc::new(tried)));
+        last_trial.store(Some(Arc::new(tried)));
         match outcome {
-            Ok(()) => shared.hsm.set_failed_trial(&bundle.config, None),
+            Ok(()) => host.hsm.set_failed_trial(&bundle.config, None),
             Err(Obstacle::Inconclusive(_)) => {}
             Err(Obstacle::FailedProof(why)) => {
-                shared.hsm.set_failed_trial(&bundle.config, Some(why));
+                host.hsm.set_failed_trial(&bundle.config, Some(why));
             }
         }
         // A connection that the HSM's supervisor has given up is being remade already. Each time costs a login.
-        let is_connected = shared.hsm.health_for(Some(&bundle.config)) == Health::Ok;
+        let is_connected = host.hsm.health_for(Some(&bundle.config)) == Health::Ok;
         let is_due = reinitialized.is_none_or(|at| at.elapsed() >= CALM);
-        if is_connected && is_due && shared.failed_proof().is_some() {
+        if is_connected && is_due && key_store.failed_proof().is_some() {
             reinitialized = Some(Instant::now());
-            shared.hsm.reinitialize().await;
+            host.hsm.reinitialize().await;
         }
     }
 }
 
 async fn try_all(
-    shared: &Shared,
+    hsm: &Hsm,
     bundle: &SealBundle,
     why: Option<String>,
     known: Option<&UnsealTrial>,
 ) -> UnsealTrial {
     let each = if bundle.config.active_parts().count() > 1 {
-        shared.hsm.try_seals(&bundle.config).await
+        hsm.try_seals(&bundle.config).await
     } else {
         Vec::new()
     };

@@ -4,6 +4,7 @@
 
 pub(crate) mod needs;
 mod retention;
+pub(crate) mod state;
 mod store;
 mod tail;
 mod writer;
@@ -24,13 +25,14 @@ use strongroom_core::{
     storage::StorageError,
 };
 use strongroom_kit::Feature;
-use strongroom_raft::{Change, Effect};
+use strongroom_raft::{Change, Effect, Raft};
 use tokio::task::JoinSet;
 
+use self::state::ContinuousBackup;
 use crate::{
+    handles::{Cluster, Serving},
     log_hold::Consumer,
     process::options::cluster_uuid,
-    shared::{Running, Shared},
 };
 
 const LOOK: Duration = Duration::from_millis(500);
@@ -49,29 +51,17 @@ struct Progress {
     errors: AtomicU64,
 }
 
-/// Lets a restore wait for the writer.
-#[derive(Default)]
-pub(crate) struct Flush {
-    wanted: AtomicU64,
-    /// The backup lacks no change through this log index.
-    reached: AtomicU64,
-}
-
-impl Flush {
-    fn is_awaited(&self) -> bool {
-        self.reached.load(Ordering::Relaxed) < self.wanted.load(Ordering::Relaxed)
-    }
-}
-
 /// Has the changes so far written to the backup, if there is one, and waits a limited time for that. Only on the leader.
-pub(crate) async fn flush(running: &Running) {
-    let Some(core) = running.core() else { return };
+pub(crate) async fn flush(backup: &ContinuousBackup) {
+    let Some(core) = backup.serving.core() else {
+        return;
+    };
     if !matches!(backup::config_version(&core).await, Ok(Some(_))) {
         return;
     }
     drop(core);
-    let (state, deadline) = (&running.backup_flush, Instant::now() + FLUSH_TIMEOUT);
-    let applied = running.raft.state().applied();
+    let (state, deadline) = (&backup.flush, Instant::now() + FLUSH_TIMEOUT);
+    let applied = backup.cluster.raft.state().applied();
     state.wanted.store(applied, Ordering::Relaxed);
     while state.is_awaited() {
         if Instant::now() >= deadline {
@@ -93,7 +83,7 @@ struct Active {
 }
 
 /// Runs as long as the node.
-pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+pub(crate) async fn run(backup: Arc<ContinuousBackup>) {
     metrics::describe_gauge!(
         "strongroom.backup.enabled",
         "1 on the leader if continuous backup is configured"
@@ -114,14 +104,14 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
     let mut active: Option<Active> = None;
     let mut was_unreadable = false;
     loop {
-        let looked = Box::pin(look(&shared, &running, &mut active)).await;
+        let looked = Box::pin(look(&backup, &mut active)).await;
         if let Err(error) = &looked
             && !was_unreadable
         {
             tracing::warn!(error = %chain(error), "the backup configuration could not be read");
         }
         was_unreadable = looked.is_err();
-        let leads = running.raft.watch().borrow().is_ready_leader;
+        let leads = backup.cluster.raft.watch().borrow().is_ready_leader;
         let (mut failing, mut age_ms) = (leads && was_unreadable, 0);
         if let Some(active) = &mut active {
             if let Some(Err(error)) = active.task.try_join_next()
@@ -130,13 +120,13 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
                 std::panic::resume_unwind(panic);
             }
             failing |= active.progress.errors.load(Ordering::Relaxed) > 0;
-            age_ms = Box::pin(active.age_ms(&running)).await;
+            age_ms = Box::pin(active.age_ms(&backup.serving)).await;
         }
         let health = backup::Health {
             age_ms: active.is_some().then_some(age_ms),
             is_failing: failing,
         };
-        running.backup_health.store(leads.then(|| Arc::new(health)));
+        backup.health.store(leads.then(|| Arc::new(health)));
         metrics::gauge!("strongroom.backup.enabled").set(f64::from(u8::from(active.is_some())));
         metrics::gauge!("strongroom.backup.failing").set(f64::from(u8::from(failing)));
         metrics::gauge!("strongroom.backup.age_seconds")
@@ -146,39 +136,42 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
 }
 
 /// Has commands carry their time, if the feature `level` allows that.
-pub(crate) fn stamp_commands(running: &Running, level: u32) {
+pub(crate) fn stamp_commands(raft: &Raft, level: u32) {
     let is_allowed = Feature::ContinuousBackup.require(level).is_ok();
     let now: fn() -> u64 = clock::now_ms;
-    running.raft.stamp_commands(is_allowed.then_some(now));
+    raft.stamp_commands(is_allowed.then_some(now));
 }
 
 async fn look(
-    shared: &Arc<Shared>,
-    running: &Arc<Running>,
+    backup: &Arc<ContinuousBackup>,
     active: &mut Option<Active>,
 ) -> Result<(), StorageError> {
-    let leads = running.raft.watch().borrow().is_ready_leader;
-    let timeline = running.raft.state().timeline();
+    let leads = backup.cluster.raft.watch().borrow().is_ready_leader;
+    let timeline = backup.cluster.raft.state().timeline();
     drop(active.take_if(|active| !leads || active.of.1 != timeline));
-    let Some(core) = running.core() else {
+    let Some(core) = backup.serving.core() else {
         // A restore may have lowered the feature level.
-        running.raft.stamp_commands(None);
+        backup.cluster.raft.stamp_commands(None);
         return Ok(());
     };
-    stamp_commands(running, core.storage().feature_level());
+    stamp_commands(&backup.cluster.raft, core.storage().feature_level());
     let Some(version) = backup::config_version(&core).await? else {
         *active = None;
-        running.log_hold.set(&running.raft, Consumer::Backup, None);
+        backup
+            .log_hold
+            .set(&backup.cluster.raft, Consumer::Backup, None);
         return Ok(());
     };
     drop(active.take_if(|active| active.of.0 != version));
-    let recorded = recorded_index(running, &core).await?;
+    let recorded = recorded_index(&backup.cluster.raft, &core).await?;
     let next_base = active
         .as_ref()
         .map(|active| active.progress.next_base.load(Ordering::Relaxed));
     let held = [recorded, next_base.unwrap_or_default()];
     let held = held.into_iter().filter(|index| *index > 0).min();
-    running.log_hold.set(&running.raft, Consumer::Backup, held);
+    backup
+        .log_hold
+        .set(&backup.cluster.raft, Consumer::Backup, held);
     if leads
         && active.is_none()
         && let Some(config) = Box::pin(backup::config(&core)).await?
@@ -187,8 +180,7 @@ async fn look(
         let progress = Arc::new(Progress::default());
         progress.shipped.store(recorded, Ordering::Relaxed);
         let writer = writer::Writer::new(
-            Arc::clone(shared),
-            Arc::clone(running),
+            Arc::clone(backup),
             config,
             (timeline, status),
             Arc::clone(&progress),
@@ -206,14 +198,14 @@ async fn look(
 }
 
 /// The backup of this timeline has all changes through this index, according to the replicated status.
-async fn recorded_index(running: &Running, core: &Core) -> Result<u64, StorageError> {
+async fn recorded_index(raft: &Raft, core: &Core) -> Result<u64, StorageError> {
     let status = Box::pin(backup::status(core)).await?;
-    let is_current = status.timeline == hex::encode(running.raft.state().timeline());
+    let is_current = status.timeline == hex::encode(raft.state().timeline());
     Ok(if is_current { status.last_index } else { 0 })
 }
 
-fn is_own(running: &Running, config: &Config) -> bool {
-    config.cluster_id == cluster_uuid(&running.cluster_id)
+fn is_own(cluster: &Cluster, config: &Config) -> bool {
+    config.cluster_id == cluster_uuid(&cluster.id)
 }
 
 /// The first change that is more than a write of the backup's status.
@@ -227,16 +219,16 @@ fn first_news<'c>(changes: &'c [Change], status_key: &[u8]) -> Option<&'c Change
 }
 
 impl Active {
-    async fn age_ms(&mut self, running: &Running) -> u64 {
+    async fn age_ms(&mut self, serving: &Serving) -> u64 {
         let (shipped, now) = (
             self.progress.shipped.load(Ordering::Relaxed),
             clock::now_ms(),
         );
         if self.behind.is_none_or(|(index, _)| index != shipped) {
-            let key = running
+            let key = serving
                 .core()
                 .and_then(|core| backup::status_key(&core).ok());
-            let since = match (running.raft.changes(shipped, PEEK_BYTES).await, key) {
+            let since = match (serving.raft.changes(shipped, PEEK_BYTES).await, key) {
                 (Ok(found), Some(key)) if shipped > 0 => {
                     first_news(&found.changes, &key).map(|change| change.time_ms)
                 }

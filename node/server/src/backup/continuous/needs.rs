@@ -24,9 +24,11 @@ use super::{
     written::{self, Directory},
 };
 use crate::{
-    backup::retained::{RETRY, RetainedSnapshot, buckets::read_keys},
+    backup::{
+        retained::{RETRY, RetainedSnapshot, buckets::read_keys},
+        state::Snapshots,
+    },
     keys::rows::failed,
-    shared::Running,
 };
 
 /// Keys by file URL.
@@ -50,7 +52,7 @@ impl RetainedChains {
     /// After `deadline`, reading goes on for the next call.
     pub(crate) async fn list(
         &self,
-        running: &Running,
+        snapshots: &Snapshots,
         core: &Core,
         data_dir: &Path,
         deadline: Instant,
@@ -66,15 +68,17 @@ impl RetainedChains {
             }
             // Before the listing: a file that is written in between is then in it.
             let config = Box::pin(backup::config(core)).await.map_err(failed)?;
-            let config = config.filter(|config| is_own(running, config));
-            let mut since = running.retained.writing_since();
+            let config = config.filter(|config| is_own(&snapshots.cluster, config));
+            let mut since = snapshots.retained.writing_since();
             if config.is_some() {
-                let shipped = recorded_index(running, core).await.map_err(failed)?;
+                let shipped = recorded_index(&snapshots.cluster.raft, core)
+                    .await
+                    .map_err(failed)?;
                 since = Some(shipped.min(since.unwrap_or(u64::MAX)));
             }
             let destinations = Box::pin(backup::destinations(core)).await.map_err(failed)?;
             let written = Box::pin(written::directories(core, data_dir, &destinations)).await?;
-            let cluster = hex::encode(running.cluster_id);
+            let cluster = hex::encode(snapshots.cluster.id);
             let read = tokio::spawn(async move {
                 let found = Box::pin(scan(destinations, written, cluster, &mut cache.known)).await;
                 cache.unclaimed = Some((Instant::now(), found.map(|chains| (chains, since))));

@@ -19,9 +19,9 @@ use strongroom_seal::physical::KeyName;
 
 use super::store::{self, BASE_TIMEOUT, TIMEOUT, within};
 use crate::{
-    backup::spool::spool,
+    backup::{spool::spool, state::Snapshots},
+    handles::Serving,
     keys::bundle::SealBundle,
-    shared::{Running, Shared},
 };
 
 /// The last file of a chain.
@@ -76,21 +76,20 @@ impl Tail {
 
     /// Uploads a base. `last_change_ms` is the time of the last change in the backup.
     pub(super) async fn start(
-        shared: &Shared,
-        running: &Running,
+        snapshots: &Snapshots,
         client: &Client,
         timeline: [u8; 16],
         last_change_ms: u64,
     ) -> io::Result<Self> {
-        let cluster = hex::encode(running.cluster_id);
+        let cluster = hex::encode(snapshots.cluster.id);
         // First, so that a destination that is down costs no snapshot.
         let newest = store::bases(client, &cluster).await?.pop();
-        let _writing = running
+        let _writing = snapshots
             .retained
-            .begin_writing(running.raft.state().applied());
-        let spooled = Box::pin(spool(shared, running, None)).await;
+            .begin_writing(snapshots.cluster.raft.state().applied());
+        let spooled = Box::pin(spool(snapshots, None)).await;
         let (file, index, taken_ms) = spooled.map_err(io::Error::other)?;
-        if running.raft.state().timeline() != timeline {
+        if snapshots.cluster.raft.state().timeline() != timeline {
             return Err(io::Error::other("a restore has replaced the data"));
         }
         let (file, sha256) = tokio::task::spawn_blocking(move || digest(file)).await??;
@@ -118,18 +117,18 @@ impl Tail {
     /// Uploads `found`, which must follow this file.
     pub(super) async fn extend(
         &mut self,
-        running: &Running,
+        serving: &Serving,
         client: &Client,
         mut found: Changes,
     ) -> io::Result<()> {
-        let served = running
+        let served = serving
             .served()
             .ok_or_else(|| io::Error::other("the node is sealed"))?;
         // From the state, which is at least as new as the changes.
-        let bundle = SealBundle::from_state(&running.raft.state()).map_err(io::Error::other)?;
+        let bundle = SealBundle::from_state(&serving.raft.state()).map_err(io::Error::other)?;
         let bundle = bundle.filter(|bundle| bundle.restores == served.restores);
         let bundle =
-            bundle.filter(|_| hex::encode(running.raft.state().timeline()) == self.base.timeline);
+            bundle.filter(|_| hex::encode(serving.raft.state().timeline()) == self.base.timeline);
         let bundle = bundle.ok_or_else(|| io::Error::other("a restore has replaced the data"))?;
         let (now, mut last_ms) = (clock::now_ms(), self.last_ms);
         for change in &mut found.changes {

@@ -27,12 +27,10 @@ use strongroom_raft::ChangesError;
 use tokio::task::JoinSet;
 
 use super::{
-    Progress, first_news, is_own, retention::EarlierTimelines, store, tail::Tail, written,
+    Progress, first_news, is_own, retention::EarlierTimelines, state::ContinuousBackup, store,
+    tail::Tail, written,
 };
-use crate::{
-    backup::scheduled::STEP,
-    shared::{Running, Shared},
-};
+use crate::backup::scheduled::STEP;
 
 const FILE_BYTES: usize = 4 << 20;
 /// A chain with this many change files gets a successor.
@@ -84,8 +82,7 @@ impl Attempts {
 }
 
 pub(super) struct Writer {
-    shared: Arc<Shared>,
-    running: Arc<Running>,
+    backup: Arc<ContinuousBackup>,
     config: Config,
     timeline: [u8; 16],
     progress: Arc<Progress>,
@@ -130,8 +127,7 @@ fn forget_files(status: &mut Status) {
 
 impl Writer {
     pub(super) fn new(
-        shared: Arc<Shared>,
-        running: Arc<Running>,
+        backup: Arc<ContinuousBackup>,
         config: Config,
         (timeline, mut status): ([u8; 16], Status),
         progress: Arc<Progress>,
@@ -144,10 +140,9 @@ impl Writer {
         }
         status.timeline = hex::encode(timeline);
         status.revision.clone_from(&config.revision);
-        status.node.clone_from(&shared.config.storage.node_id);
+        status.node.clone_from(&backup.host.config.storage.node_id);
         Self {
-            shared,
-            running,
+            backup,
             config,
             timeline,
             progress,
@@ -172,19 +167,20 @@ impl Writer {
     pub(super) async fn run(mut self) {
         loop {
             let mut is_behind = false;
-            let leads = self.running.raft.watch().borrow().is_ready_leader;
-            let is_current = leads && self.running.raft.state().timeline() == self.timeline;
-            if let Some(core) = self.running.core().filter(|_| is_current) {
-                let is_awaited = self.running.backup_flush.is_awaited();
+            let leads = self.backup.cluster.raft.watch().borrow().is_ready_leader;
+            let is_current = leads && self.backup.cluster.raft.state().timeline() == self.timeline;
+            if let Some(core) = self.backup.serving.core().filter(|_| is_current) {
+                let is_awaited = self.backup.flush.is_awaited();
                 if self.shipping.is_due() || (is_awaited && self.shipping.errors == 0) {
-                    let (began, applied) = (Instant::now(), self.running.raft.state().applied());
+                    let (began, applied) =
+                        (Instant::now(), self.backup.cluster.raft.state().applied());
                     let shipped = Box::pin(self.ship(&core)).await;
                     match self.shipping.note(shipped) {
                         Some(true) => is_behind = true,
                         Some(false) => {
                             if self.tail.is_some() {
                                 self.caught_up_at = 0;
-                                let reached = &self.running.backup_flush.reached;
+                                let reached = &self.backup.flush.reached;
                                 reached.store(applied, Ordering::Relaxed);
                             }
                             self.shipping.pause =
@@ -205,18 +201,18 @@ impl Writer {
 
     /// Finds the chain to continue.
     async fn resume(&mut self, core: &Core) -> io::Result<Arc<Client>> {
-        if !is_own(&self.running, &self.config) {
+        if !is_own(&self.backup.cluster, &self.config) {
             return Err(io::Error::other(
                 "the backup configuration was restored from another cluster and is not used; write it again",
             ));
         }
-        let storage = &self.shared.config.storage;
+        let storage = &self.backup.host.config.storage;
         let reserve = Reserve {
             data_dir: storage.path.clone(),
             bytes: storage.disk_reserve,
         };
         let client = Client::open(&self.config.destination, Some(reserve)).await?;
-        let mut bases = store::bases(&client, &hex::encode(self.running.cluster_id)).await?;
+        let mut bases = store::bases(&client, &hex::encode(self.backup.cluster.id)).await?;
         let marked = backup::mark_used(core, &self.config.destination, Instant::now() + STEP);
         Box::pin(marked).await.map_err(io::Error::other)?;
         let remembered = written::remember(&storage.path, &self.config.destination);
@@ -226,7 +222,7 @@ impl Writer {
         for _ in 0..2 {
             let Some(base) = bases.pop() else { break };
             let found = Box::pin(Tail::find(&client, base)).await?;
-            let usable = self.status.last_index..=self.running.raft.state().applied();
+            let usable = self.status.last_index..=self.backup.cluster.raft.state().applied();
             if let Some(tail) = found.filter(|tail| usable.contains(&tail.through)) {
                 self.adopt(tail);
                 break;
@@ -255,7 +251,7 @@ impl Writer {
         self.tail = Some(tail);
         self.adopted = Instant::now();
         self.needs_pruning = true;
-        self.caught_up_at = self.running.raft.state().applied();
+        self.caught_up_at = self.backup.cluster.raft.state().applied();
         self.publish();
     }
 
@@ -290,8 +286,14 @@ impl Writer {
                 "the chain is full and needs a new base snapshot",
             ));
         }
-        let applied = self.running.raft.state().applied();
-        let found = match self.running.raft.changes(tail.through, FILE_BYTES).await {
+        let applied = self.backup.cluster.raft.state().applied();
+        let found = match self
+            .backup
+            .cluster
+            .raft
+            .changes(tail.through, FILE_BYTES)
+            .await
+        {
             Ok(found) => found,
             Err(ChangesError::Failed(why)) => {
                 // Only a base that is due anyway gets past it: one for each failure would soon replace all retained chains.
@@ -329,7 +331,7 @@ impl Writer {
             }
             return Ok(self.next.is_some());
         }
-        Box::pin(tail.extend(&self.running, &client, found)).await?;
+        Box::pin(tail.extend(&self.backup.serving, &client, found)).await?;
         self.status.last_write_ms = clock::now_ms();
         self.publish();
         Ok(is_behind || self.next.is_some())
@@ -358,24 +360,14 @@ impl Writer {
                 return;
             }
         }
-        self.progress
-            .next_base
-            .store(self.running.raft.state().applied(), Ordering::Relaxed);
-        let (shared, running, timeline) = (
-            Arc::clone(&self.shared),
-            Arc::clone(&self.running),
-            self.timeline,
+        self.progress.next_base.store(
+            self.backup.cluster.raft.state().applied(),
+            Ordering::Relaxed,
         );
+        let (snapshots, timeline) = (Arc::clone(&self.backup.snapshots), self.timeline);
         let last_change_ms = self.status.last_change_ms;
         self.uploads.spawn(async move {
-            Box::pin(Tail::start(
-                &shared,
-                &running,
-                &client,
-                timeline,
-                last_change_ms,
-            ))
-            .await
+            Box::pin(Tail::start(&snapshots, &client, timeline, last_change_ms)).await
         });
     }
 

@@ -29,7 +29,7 @@ use strongroom_seal::physical::KeyName;
 use tokio::sync::Mutex;
 
 use self::buckets::RetainedInBuckets;
-use super::{continuous::needs::RetainedChains, names::listed};
+use super::names::listed;
 
 /// In the data directory.
 const LOCATIONS: &str = "snapshot-locations.json";
@@ -63,7 +63,6 @@ pub(crate) struct Retained {
     /// The applied index at the start of each snapshot that is being written.
     writing: std::sync::Mutex<Vec<u64>>,
     pub(crate) buckets: RetainedInBuckets,
-    pub(crate) chains: RetainedChains,
     scanned: Arc<Mutex<HashMap<PathBuf, Scanned>>>,
 }
 

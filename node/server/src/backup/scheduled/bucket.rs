@@ -14,26 +14,25 @@ use tokio::sync::Mutex;
 
 use super::STEP;
 use crate::{
-    backup::{retained::buckets, save::ScheduleStamp, spool::spool},
-    shared::{Running, Shared},
+    backup::{retained::buckets, save::ScheduleStamp, spool::spool, state::Snapshots},
+    handles::{Host, Serving},
 };
 
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 /// Uploads a snapshot as `name`. `turn` is held with the checkpoint.
 pub(super) async fn save(
-    shared: &Shared,
-    running: &Running,
+    snapshots: &Snapshots,
     turn: &Mutex<()>,
     client: &Client,
     name: &str,
     stamp: Option<ScheduleStamp>,
 ) -> io::Result<()> {
     let my_turn = turn.lock().await;
-    let _writing = running
+    let _writing = snapshots
         .retained
-        .begin_writing(running.raft.state().applied());
-    let spooled = Box::pin(spool(shared, running, stamp)).await;
+        .begin_writing(snapshots.cluster.raft.state().applied());
+    let spooled = Box::pin(spool(snapshots, stamp)).await;
     let (file, _, _) = spooled.map_err(io::Error::other)?;
     drop(my_turn);
     let upload = Box::pin(client.write(name, tokio::fs::File::from_std(file)));
@@ -43,17 +42,17 @@ pub(super) async fn save(
 
 /// Makes the location count for the seal keys: in the state, and on this node's disk, which a restore does not replace.
 pub(super) async fn announce(
-    shared: &Shared,
-    running: &Running,
+    host: &Host,
+    serving: &Serving,
     schedule: &Schedule,
     to: &Destination,
 ) -> io::Result<()> {
     let sealed = || io::Error::other("the node is sealed");
-    let core = running.core().ok_or_else(sealed)?;
+    let core = serving.core().ok_or_else(sealed)?;
     let (id, url) = (schedule.location.clone(), to.url(""));
     let marked = snapshot_locations::mark_used(&core, &id, Instant::now() + STEP);
     marked.await.map_err(io::Error::other)?;
-    let data = shared.config.storage.path.clone();
+    let data = host.config.storage.path.clone();
     let remember = move || buckets::remember(&data, id, url, clock::now_ms() / 1000);
     tokio::task::spawn_blocking(remember).await?
 }

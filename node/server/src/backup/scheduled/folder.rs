@@ -18,31 +18,30 @@ use crate::{
         retained,
         save::{ScheduleStamp, Snapshot},
         spool::check_room,
+        state::Snapshots,
     },
     process::files,
-    shared::{Running, Shared},
 };
 
 const ASIDE: &str = ".snap.part";
 
 /// Saves a snapshot as `name` in the schedule's directory, where its files take `used` bytes.
 pub(super) async fn save(
-    shared: &Shared,
-    running: &Running,
+    snapshots: &Snapshots,
     schedule: &Schedule,
     name: &str,
     stamp: Option<ScheduleStamp>,
     used: u64,
 ) -> io::Result<()> {
-    let _writing = running
+    let _writing = snapshots
         .retained
-        .begin_writing(running.raft.state().applied());
-    let snapshot = Snapshot::take(shared, running).await;
+        .begin_writing(snapshots.cluster.raft.state().applied());
+    let snapshot = Snapshot::take(snapshots).await;
     let snapshot = snapshot.map_err(io::Error::other)?.stamped(stamp);
     check_space(schedule.local_max_space, used, snapshot.meta().size)?;
 
     let (schedule, name, runtime) = (schedule.clone(), name.to_owned(), Handle::current());
-    let storage = &shared.config.storage;
+    let storage = &snapshots.host.config.storage;
     let (data, reserve) = (storage.path.clone(), storage.disk_reserve);
     let written = tokio::task::spawn_blocking(move || {
         let dir = Path::new(&schedule.path_prefix);

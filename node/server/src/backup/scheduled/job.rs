@@ -28,9 +28,9 @@ use crate::{
     backup::{
         names::{ENDING, taken_at, unused_name},
         save::ScheduleStamp,
+        state::Snapshots,
     },
     process::options::cluster_uuid,
-    shared::{Running, Shared},
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -66,8 +66,7 @@ pub(super) enum Work {
 
 /// See the module's description.
 pub(super) struct Job {
-    pub(super) shared: Arc<Shared>,
-    pub(super) running: Arc<Running>,
+    pub(super) snapshots: Arc<Snapshots>,
     /// Held with a checkpoint.
     pub(super) turn: Arc<Mutex<()>>,
     pub(super) cache: ContentCache,
@@ -114,7 +113,9 @@ impl Job {
         outcome.last_error = error.unwrap_or_default();
         if work == Work::Snapshot {
             outcome.last_end_ms = clock::now_ms();
-            outcome.node.clone_from(&self.shared.config.storage.node_id);
+            outcome
+                .node
+                .clone_from(&self.snapshots.host.config.storage.node_id);
         }
 
         // Keeps what a write of the schedule has changed during the attempt.
@@ -147,7 +148,8 @@ impl Job {
         let listed = files.list().await.map_err(about)?;
         Box::pin(self.enter_timeline(&files, &listed)).await?;
 
-        let (shared, running, schedule) = (&self.shared, &self.running, &self.schedule);
+        let snapshots = &self.snapshots;
+        let schedule = &self.schedule;
         let is_used = |name: &str| listed.iter().any(|(_, file)| file.name == name);
         let name = unused_name(&schedule.file_prefix, clock::now_ms(), is_used);
         let stamp = self
@@ -162,12 +164,13 @@ impl Job {
                 _ => files.used_bytes(&listed, &self.retention()).await,
             };
             let _turn = self.turn.lock().await;
-            Box::pin(folder::save(shared, running, schedule, &name, stamp, used)).await
+            Box::pin(folder::save(snapshots, schedule, &name, stamp, used)).await
         } else {
-            let announced = bucket::announce(shared, running, schedule, &files.to);
+            let announced =
+                bucket::announce(&snapshots.host, &snapshots.serving, schedule, &files.to);
             Box::pin(announced).await.map_err(about)?;
             let (turn, client) = (&self.turn, &files.client);
-            Box::pin(bucket::save(shared, running, turn, client, &name, stamp)).await
+            Box::pin(bucket::save(snapshots, turn, client, &name, stamp)).await
         };
         saved.map_err(about)?;
 
@@ -196,7 +199,7 @@ impl Job {
                 let last = taken_at(last, &self.schedule.file_prefix, ENDING);
                 if !is_first_timeline(&self.timeline) {
                     // A restored copy finds the last snapshot that it knows of, or a later one, under the original's ID.
-                    let own = cluster_uuid(&self.running.cluster_id);
+                    let own = cluster_uuid(&self.snapshots.cluster.id);
                     let found = files.inspect(listed).await;
                     let mut since_last = found.iter().filter(|file| Some(file.named_at) >= last);
                     if since_last.any(|file| file.is_of_other_cluster(&own)) {
@@ -234,7 +237,7 @@ impl Job {
         });
         Box::pin(committed).await?;
 
-        let core = self.running.core().ok_or(JobError::Sealed)?;
+        let core = self.snapshots.serving.core().ok_or(JobError::Sealed)?;
         let (_, unreadable) = snapshot_auto::schedules_and_unreadable(&core).await?;
         let is_location_shared = unreadable > 0
             || snapshot_auto::directory_user(&core, &self.name, &self.schedule)
@@ -251,7 +254,7 @@ impl Job {
 
     fn retention(&self) -> Retention {
         Retention {
-            cluster_id: cluster_uuid(&self.running.cluster_id),
+            cluster_id: cluster_uuid(&self.snapshots.cluster.id),
             schedule: self.name.clone(),
             timeline: self.timeline.clone(),
             retain: self.schedule.retain,
@@ -265,7 +268,7 @@ impl Job {
         let to = if self.schedule.location.is_empty() {
             directory_of(&self.schedule)
         } else {
-            let core = self.running.core().ok_or(JobError::Sealed)?;
+            let core = self.snapshots.serving.core().ok_or(JobError::Sealed)?;
             let location = snapshot_locations::get(&core, &self.schedule.location).await?;
             location.ok_or(JobError::NoLocation)?.destination
         };
@@ -275,19 +278,19 @@ impl Job {
     }
 
     fn allows(&self, feature: Feature) -> bool {
-        let core = self.running.core();
+        let core = self.snapshots.serving.core();
         core.is_some_and(|core| core.storage().feature_level() >= feature.level())
     }
 
     /// Replaces the stored outcome.
     async fn record(&self, change: impl FnOnce(Outcome) -> Outcome) -> Result<(), JobError> {
-        let core = self.running.core().ok_or(JobError::Sealed)?;
+        let core = self.snapshots.serving.core().ok_or(JobError::Sealed)?;
         let stored = snapshot_auto::schedules(&core)
             .await?
             .into_iter()
             .find(|(name, schedule, _)| *name == self.name && *schedule == self.schedule);
         let (_, _, stored) = stored.ok_or(JobError::Outdated)?;
-        if timeline(&self.running) != self.timeline {
+        if timeline(&self.snapshots.cluster) != self.timeline {
             return Err(JobError::Outdated);
         }
         let outcome = change(stored);

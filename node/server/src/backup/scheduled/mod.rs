@@ -34,8 +34,8 @@ use self::{
     files::ContentCache,
     job::{Job, Work},
 };
-use super::names::unused_name;
-use crate::shared::{Running, Shared};
+use super::{names::unused_name, state::Snapshots};
+use crate::handles::{Cluster, Serving};
 
 const POLL: Duration = Duration::from_secs(1);
 /// For recording an outcome.
@@ -50,7 +50,7 @@ struct LastJob {
 }
 
 /// Takes snapshots whenever one is due and this node leads. Runs as long as the node.
-pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+pub(crate) async fn run(snapshots: Arc<Snapshots>) {
     metrics::describe_gauge!(
         "strongroom.snapshot_schedules_failing",
         "Snapshot schedules whose last attempt failed"
@@ -70,8 +70,8 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
         // Before the outcomes are read, so that those of finished jobs are among them.
         let unfinished = jobs.iter().filter(|(_, job)| !job.task.is_finished());
         let unfinished: Vec<_> = unfinished.map(|(name, _)| name.clone()).collect();
-        let timeline = timeline(&running);
-        let (schedules, unreadable) = match schedules_to_run(&running).await {
+        let timeline = timeline(&snapshots.cluster);
+        let (schedules, unreadable) = match schedules_to_run(&snapshots.serving).await {
             Ok(found) => found,
             Err(error) => {
                 tracing::warn!(error = %chain(&error), "the snapshot schedules could not be read");
@@ -107,8 +107,7 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
             }
             let cache = last.map(|job| job.cache.clone()).unwrap_or_default();
             let job = Job {
-                shared: Arc::clone(&shared),
-                running: Arc::clone(&running),
+                snapshots: Arc::clone(&snapshots),
                 turn: Arc::clone(&turn),
                 cache: cache.clone(),
                 name: name.clone(),
@@ -128,17 +127,17 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
 }
 
 /// Changes with every restore and quorum recovery.
-pub(crate) fn timeline(running: &Running) -> String {
-    let state = running.raft.state();
-    history::timeline(&running.cluster_id, state.restores(), state.recoveries())
+pub(crate) fn timeline(cluster: &Cluster) -> String {
+    let state = cluster.raft.state();
+    history::timeline(&cluster.id, state.restores(), state.recoveries())
 }
 
 /// The schedules if this node leads, and the number of those that cannot be read.
 async fn schedules_to_run(
-    running: &Running,
+    serving: &Serving,
 ) -> Result<(Vec<(String, Schedule, Outcome)>, usize), StorageError> {
-    let leads = running.raft.watch().borrow().is_ready_leader;
-    match running.core() {
+    let leads = serving.raft.watch().borrow().is_ready_leader;
+    match serving.core() {
         Some(core) if leads => snapshot_auto::schedules_and_unreadable(&core).await,
         Some(_) | None => Ok((Vec::new(), 0)),
     }
@@ -160,15 +159,11 @@ fn due(
 }
 
 /// Saves a snapshot in the directory of a schedule that is not stored. Returns the file's name.
-pub(crate) async fn save_once(
-    shared: &Shared,
-    running: &Running,
-    schedule: &Schedule,
-) -> io::Result<String> {
+pub(crate) async fn save_once(snapshots: &Snapshots, schedule: &Schedule) -> io::Result<String> {
     let dir = std::path::Path::new(&schedule.path_prefix);
     let is_used = |name: &str| dir.join(name).exists();
     let name = unused_name(&schedule.file_prefix, clock::now_ms(), is_used);
-    folder::save(shared, running, schedule, &name, None, 0).await?;
+    folder::save(snapshots, schedule, &name, None, 0).await?;
     Ok(name)
 }
 

@@ -7,6 +7,8 @@
 
 use strongroom_backup::snapshot::archive::Meta;
 
+use crate::backup::names::TIME_DIGITS;
+
 /// A file that is named like the schedule's snapshots.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotFile {
@@ -230,29 +232,5 @@ mod tests {
         for unproven in ["missing", "unreadable"] {
             assert!(retention(1).superseded(&files, unproven).is_empty());
         }
-    }
-
-    #[test]
-    fn a_name_must_match_exactly() {
-        for (name, want) in [
-            ("auto-17.snap", Some(17)),
-            ("auto-.snap", None),
-            ("auto-1.snap.part", None),
-            ("auto-1", None),
-            ("auto-x1.snap", None),
-            ("auto-+1.snap", None),
-            ("auto-1-17.snap", None),
-            ("auto-daily-1.snap", None),
-            ("automatic-1.snap", None),
-            ("other-1.snap", None),
-        ] {
-            assert_eq!(taken_at(name, "auto", ENDING), want, "{name}");
-        }
-    }
-
-    #[test]
-    fn a_new_snapshot_replaces_no_file() {
-        let name = unused_name("a", 7, |name| name == "a-7000000.snap");
-        assert_eq!(name, "a-8000000.snap");
     }
 }

@@ -1,0 +1,40 @@
+//! What the continuous backup shares with restores and the health check.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use arc_swap::ArcSwapOption;
+
+use crate::{
+    backup::state::Snapshots,
+    handles::{Cluster, Host, Serving},
+    log_hold::LogHold,
+};
+
+/// The state of the continuous backup, and the handles that it uses.
+pub(crate) struct ContinuousBackup {
+    pub(crate) host: Arc<Host>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) serving: Arc<Serving>,
+    pub(crate) snapshots: Arc<Snapshots>,
+    pub(crate) log_hold: Arc<LogHold>,
+    pub(crate) flush: Flush,
+    /// The last measurement; on the leader only.
+    pub(crate) health: ArcSwapOption<strongroom_core::backup::Health>,
+}
+
+/// Lets a restore wait for the writer.
+#[derive(Default)]
+pub(crate) struct Flush {
+    pub(super) wanted: AtomicU64,
+    /// The backup lacks no change through this log index.
+    pub(super) reached: AtomicU64,
+}
+
+impl Flush {
+    pub(super) fn is_awaited(&self) -> bool {
+        self.reached.load(Ordering::Relaxed) < self.wanted.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,20 @@
+//! What all snapshots of an unsealed node share.
+
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+
+use super::retained::Retained;
+use crate::handles::{Cluster, Host, KeyStore, Serving};
+
+/// For saving a snapshot, whoever asks for it.
+pub(crate) struct Snapshots {
+    pub(crate) host: Arc<Host>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) key_store: Arc<KeyStore>,
+    pub(crate) serving: Arc<Serving>,
+    /// One permit for each snapshot that may be taken at the same time.
+    pub(crate) slots: Arc<Semaphore>,
+    /// The scheduled snapshots that this node has written.
+    pub(crate) retained: Retained,
+}

@@ -1,0 +1,20 @@
+//! This node's place in its cluster.
+
+use std::sync::Arc;
+
+use strongroom_raft::Raft;
+use tokio::sync::RwLock;
+
+use crate::net::forward::Forwarder;
+
+/// Raft, and the connections to the other members.
+pub(crate) struct Cluster {
+    pub(crate) raft: Raft,
+    /// This node's.
+    pub(crate) raft_id: u64,
+    pub(crate) id: [u8; 16],
+    pub(crate) name: String,
+    pub(crate) forwarder: Arc<Forwarder>,
+    /// Held for reading while a node is admitted, and for writing while the feature level is raised or a restore is committed.
+    pub(crate) admissions: RwLock<()>,
+}

@@ -1,0 +1,13 @@
+//! What features need of the node. Each task and function takes only the handles that it uses.
+
+mod cluster;
+mod host;
+mod key_store;
+mod serving;
+
+pub(crate) use self::{
+    cluster::Cluster,
+    host::Host,
+    key_store::KeyStore,
+    serving::{Served, Serving},
+};

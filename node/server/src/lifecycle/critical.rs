@@ -1,0 +1,53 @@
+//! The tasks that an unsealed node cannot do without.
+
+use std::panic::AssertUnwindSafe;
+
+use futures_util::FutureExt as _;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+/// Runs tasks until a token is cancelled, and reports a panic of any of them.
+pub(super) struct CriticalTasks {
+    stop: CancellationToken,
+    /// The task that has panicked.
+    died: watch::Sender<Option<&'static str>>,
+}
+
+impl CriticalTasks {
+    pub(super) fn new(stop: CancellationToken) -> Self {
+        Self {
+            stop,
+            died: watch::Sender::default(),
+        }
+    }
+
+    /// Runs `task`; its panic ends the node ([`CriticalTasks::died`]).
+    pub(super) fn spawn(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (died, stop) = (self.died.clone(), self.stop.clone());
+        tokio::spawn(async move {
+            let guarded = AssertUnwindSafe(task).catch_unwind();
+            // The panic's own text went to standard error.
+            if let Some(Err(_panic)) = stop.run_until_cancelled(guarded).await {
+                died.send_replace(Some(name));
+            }
+        });
+    }
+
+    /// Resolves when a task has panicked, with its name.
+    pub(super) async fn died(&self) -> &'static str {
+        let mut died = self.died.subscribe();
+        loop {
+            if let Some(name) = *died.borrow_and_update() {
+                return name;
+            }
+            if died.changed().await.is_err() {
+                // The sender is in `self`.
+                std::future::pending().await
+            }
+        }
+    }
+}
