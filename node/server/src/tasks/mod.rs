@@ -10,4 +10,5 @@ pub(crate) mod seal_failover;
 pub(crate) mod serving;
 mod startup_files;
 pub(crate) mod sweep;
+mod transfer;
 pub(crate) mod unseal_trial;

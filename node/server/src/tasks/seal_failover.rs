@@ -16,18 +16,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use http::{Request, StatusCode};
 use strongroom_base::errors::chain;
 use strongroom_core::ports::SealFailover;
-use strongroom_raft::Next;
 use strongroom_seal::hsm::{Health, HsmError};
 use tokio::{
     sync::{Notify, watch},
     time::timeout,
 };
 
+use super::transfer::{self, TRANSFER_TIMEOUT};
 use crate::{
     handles::{Cluster, KeyStore},
     keys::bundle::SealBundle,
@@ -39,8 +37,6 @@ const POLL: Duration = Duration::from_millis(250);
 const GRACE: Duration = Duration::from_secs(1);
 /// For a node to prove its seal key.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// For one transfer, and for starting another one after it has failed.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest time that a request waits for the outcome.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns 200 unless the node is sealed, stopping or damaged, or its seal key has failed its proof.
@@ -118,34 +114,25 @@ async fn attempt(cluster: &Cluster, key_store: &KeyStore) -> SealFailover {
     if !leads() {
         return SealFailover::OtherLeader;
     }
-    let mut candidates = cluster.raft.status().members;
-    candidates.retain(|it| it.voter && it.raft_id != cluster.raft_id && !it.info.leader_ineligible);
+    let candidates = transfer::candidates(cluster);
     if candidates.is_empty() {
         return SealFailover::Impossible;
     }
     if seal_works(key_store).await {
         return SealFailover::SealWorks;
     }
+    // Until then, a failed transfer is tried again.
     let until = Instant::now() + TRANSFER_TIMEOUT;
     loop {
-        let mut checks = FuturesUnordered::new();
-        for member in &candidates {
-            let (id, name) = (member.raft_id, member.info.name.clone());
-            checks.push(async move { can_lead(cluster, key_store, id).await.then_some(name) });
-        }
         let mut failure = None;
-        // The first to pass is taken, so a member that is down delays nothing.
-        while let Some(checked) = checks.next().await {
-            let Some(name) = checked else { continue };
-            let (next, deadline) = (Next::Named(name), Instant::now() + TRANSFER_TIMEOUT);
-            match cluster.raft.transfer_leader(next, deadline).await {
-                Ok(()) => {
-                    tracing::info!("this node cannot use its HSM or seal; transferred leadership");
-                    return SealFailover::OtherLeader;
-                }
-                Err(_) if !leads() => return SealFailover::OtherLeader,
-                Err(error) => failure = Some(error),
-            }
+        let check = |member| can_lead(cluster, key_store, member);
+        let failed = |_, error| failure = Some(error);
+        // All are checked at once, so a member that is down delays nothing.
+        let (all, at_once) = (candidates.clone(), candidates.len());
+        let successor = transfer::to_first(&cluster.raft, all, at_once, check, failed).await;
+        if successor.is_some() {
+            tracing::info!("this node cannot use its HSM or seal; transferred leadership");
+            return SealFailover::OtherLeader;
         }
         match failure {
             _ if !leads() => return SealFailover::OtherLeader,
@@ -184,11 +171,7 @@ async fn can_lead(cluster: &Cluster, key_store: &KeyStore, member: u64) -> bool 
     };
     // A member may lag a moment behind a rotation, which matters only if that is what this node fails at.
     let min_index = if keys_are_old { newest.index } else { 0 };
-    let Ok(request) = Request::get(HEALTH).body(Bytes::new()) else {
-        return false;
-    };
-    let health = cluster.forwarder.ask_member(member, request, deadline);
-    if !health.await.is_ok_and(|it| it.status() == StatusCode::OK) {
+    if !transfer::is_healthy(cluster, member, HEALTH, deadline).await {
         return false;
     }
     let mut proofs = FuturesUnordered::new();

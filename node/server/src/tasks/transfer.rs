@@ -1,0 +1,64 @@
+//! Transfers leadership from a node that cannot serve to a member that can.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use http::{Request, StatusCode};
+use strongroom_raft::{Next, Raft, TransferError};
+
+use crate::handles::Cluster;
+
+/// For one transfer.
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The Raft IDs and names of the other members that may lead.
+pub(super) fn candidates(cluster: &Cluster) -> Vec<(u64, String)> {
+    let members = cluster.raft.status().members.into_iter();
+    members
+        .filter(|it| it.voter && it.raft_id != cluster.raft_id && !it.info.leader_ineligible)
+        .map(|it| (it.raft_id, it.info.name))
+        .collect()
+}
+
+/// Transfers leadership to the first candidate that passes `check` and accepts it, and returns its name. Checks `at_once` candidates at
+/// a time, and gives up when this node no longer leads. `failed` is called for each transfer that fails.
+pub(super) async fn to_first<F: Future<Output = bool>>(
+    raft: &Raft,
+    candidates: Vec<(u64, String)>,
+    at_once: usize,
+    check: impl Fn(u64) -> F,
+    mut failed: impl FnMut(String, TransferError),
+) -> Option<String> {
+    let checks = stream::iter(candidates).map(|(member, name)| {
+        let passes = check(member);
+        async move { passes.await.then_some(name) }
+    });
+    let mut checks = checks.buffer_unordered(at_once);
+    while let Some(checked) = checks.next().await {
+        let Some(name) = checked else { continue };
+        let (next, deadline) = (Next::Named(name.clone()), Instant::now() + TRANSFER_TIMEOUT);
+        match raft.transfer_leader(next, deadline).await {
+            Ok(()) => return Some(name),
+            Err(error) => failed(name, error),
+        }
+        if !raft.role().is_ready_leader {
+            break;
+        }
+    }
+    None
+}
+
+/// Whether `member` responds with 200 to the health check at `path`.
+pub(super) async fn is_healthy(
+    cluster: &Cluster,
+    member: u64,
+    path: &str,
+    deadline: Instant,
+) -> bool {
+    let Ok(request) = Request::get(path).body(Bytes::new()) else {
+        return false;
+    };
+    let response = cluster.forwarder.ask_member(member, request, deadline);
+    response.await.is_ok_and(|it| it.status() == StatusCode::OK)
+}
