@@ -381,7 +381,7 @@ async fn run(
         () = stop.cancelled() => Ok(Stage::Stopped),
         () = refuse(orders) => Ok(Stage::Stopped),
         why = running.raft.fatal() => Err(FatalError::Storage(why)),
-        why = feature_level::follow(&shared.config.storage.path, &identity,&running.key_store, &running.serving) => Err(FatalError::FeatureLevel(why)),
+        why = feature_level::follow(&shared.config.storage.path, &identity, &running.key_store, &running.serving) => Err(FatalError::FeatureLevel(why)),
         name = tasks.died() => Err(FatalError::Task(name)),
         why = running.raft.removed() => {
             shut_down(&running).await;

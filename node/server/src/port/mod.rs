@@ -347,7 +347,7 @@ impl Node for NodePort {
 
     async fn is_recovery_key(&self, shares: &[Zeroizing<Vec<u8>>]) -> Result<bool, StorageError> {
         let running = self.0.running().ok_or(StoreError::Superseded)?;
-        recovery::is_key(&self.0.hsm, &running.key_store, shares).await
+        recovery::is_key(&running.key_store, shares).await
     }
 
     async fn sharing(&self) -> Result<Sharing, StorageError> {
@@ -369,7 +369,7 @@ impl Node for NodePort {
         sharing: Sharing,
     ) -> Result<StoredBatch, StorageError> {
         let running = self.0.running().ok_or(StoreError::Superseded)?;
-        recovery::rows(&self.0.hsm, &running.key_store, key, sharing).await
+        recovery::rows(&running.key_store, key, sharing).await
     }
 
     async fn nodes_with_old_unseal_keys(&self, deadline: Instant) -> Vec<String> {
@@ -388,7 +388,7 @@ impl Node for NodePort {
         deadline: Instant,
     ) -> Result<(), StorageError> {
         let running = self.0.running().ok_or(StoreError::Superseded)?;
-        recovery::rotate_root_key(&self.0.hsm, &running.key_store, request, deadline).await
+        recovery::rotate_root_key(&running.key_store, request, deadline).await
     }
 
     fn lacks_unseal_keys(&self) -> bool {

@@ -92,7 +92,7 @@ pub(crate) async fn step(shared: &Shared, step: UnsealStep) -> Result<(), Unseal
         None => return Ok(()),
     };
     let is_right = match running.as_ref().filter(|_| !is_locked) {
-        Some(running) => recovery::is_key(&shared.hsm, &running.key_store, &shares)
+        Some(running) => recovery::is_key(&running.key_store, &shares)
             .await
             .map_err(|error| UnsealError::Unavailable(chain(&error)))?,
         None => {

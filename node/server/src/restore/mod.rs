@@ -195,7 +195,7 @@ fn serves_after(serving: &Serving, restores: u64) -> bool {
 pub(crate) async fn tidy(raft: Raft, restorer: Arc<Restorer>) {
     loop {
         tokio::time::sleep(jittered(TIDY)).await;
-        let (raft, leads) = (&raft, raft.watch().borrow().is_ready_leader);
+        let leads = raft.watch().borrow().is_ready_leader;
         let before = raft.state().restores();
         let Some(id) = raft.state().staged_restore().filter(|_| leads) else {
             continue;

@@ -19,7 +19,7 @@ use strongroom_seal::{
     barrier::core_key,
     config::{Recovery, SealConfig},
     constant_time_eq,
-    hsm::{Hsm, shared_key},
+    hsm::shared_key,
     keyring::{KeyringError, RootKey},
     secret::SecretBytes,
     shares,
@@ -36,13 +36,13 @@ use crate::{
 
 /// `false`: at least one share is wrong. Asks the HSM, whatever the shares are.
 pub(crate) async fn is_key(
-    hsm: &Hsm,
     key_store: &KeyStore,
     given: &[Zeroizing<Vec<u8>>],
 ) -> Result<bool, StorageError> {
     let (_, wrapped) = row(key_store, RECOVERY_KEY).await?;
     let threshold = sharing(key_store).await?.threshold;
-    let record = hsm
+    let record = key_store
+        .hsm
         .unwrap_core(RECOVERY_KEY, &wrapped)
         .await
         .map_err(wire::hsm_error)?;
@@ -77,7 +77,6 @@ pub(crate) fn add_up_to(given: &[Zeroizing<Vec<u8>>], key: &[u8]) -> bool {
 
 /// What puts `key` in the place of the cluster's.
 pub(crate) async fn rows(
-    hsm: &Hsm,
     key_store: &KeyStore,
     key: &[u8],
     sharing: Sharing,
@@ -93,12 +92,16 @@ pub(crate) async fn rows(
     let version = config.active().map_or(0, |key| key.version);
     let record = shared_key::record(&config, key);
     // If it is the operators who open the seal, the new key has to do that.
-    let config = hsm.with_shared_key(&config, key).map_err(wire::hsm_error)?;
+    let config = key_store
+        .hsm
+        .with_shared_key(&config, key)
+        .map_err(wire::hsm_error)?;
     let config = config
         .to_json()
         .map_err(|error| StoreError::Fatal(chain(&error)))?;
     let _turn = key_store.turn.lock().await;
-    let wrapped = hsm
+    let wrapped = key_store
+        .hsm
         .wrap_core_by(version, RECOVERY_KEY, &record)
         .await
         .map_err(wire::hsm_error)?;
@@ -118,7 +121,6 @@ pub(crate) async fn rows(
 
 /// Encrypts the keyring by a new root key. The keys in it stay.
 pub(crate) async fn rotate_root_key(
-    hsm: &Hsm,
     key_store: &KeyStore,
     request: &RequestId,
     deadline: Instant,
@@ -132,10 +134,13 @@ pub(crate) async fn rotate_root_key(
         let stored = SealBundle::from_state(&key_store.raft.state())
             .map_err(|error| StoreError::Fatal(chain(&error)))?
             .ok_or_else(|| missing(KEYRING))?;
-        let (_, keyring) = stored.open_whole(hsm).await.map_err(open_error)?;
+        let (_, keyring) = stored
+            .open_whole(&key_store.hsm)
+            .await
+            .map_err(open_error)?;
         let root_key = RootKey::generate().map_err(|error| keyring_error(error.into()))?;
         let encrypted = keyring.encrypt(&root_key).map_err(keyring_error)?;
-        let wrap = |name, plaintext| hsm.wrap_core(name, plaintext);
+        let wrap = |name, plaintext| key_store.hsm.wrap_core(name, plaintext);
         let wrapped_root_key = wrap(ROOT_KEY, root_key.as_ref()).await;
         let wrapped_keyring = wrap(KEYRING, &encrypted).await;
         drop(turn);
