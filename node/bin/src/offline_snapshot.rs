@@ -9,11 +9,11 @@ use std::{
 };
 
 use clap::Args;
-use strongroom_backup::snapshot::archive::{self, Own, PutRow};
+use strongroom_backup::snapshot::archive::{self, Own};
 use strongroom_base::{VERSION, clock, errors::chain};
 use strongroom_cli::{Context, Failure, options::Run, snapshot::Target};
 use strongroom_raft::{Identity, OfflineState};
-use strongroom_server::{Source, cluster_uuid, describe};
+use strongroom_server::{cluster_uuid, describe};
 
 /// `operator storage snapshot`.
 #[derive(Args)]
@@ -86,24 +86,10 @@ impl OfflineSnapshot {
         let failed = |error: io::Error| format!("`{}`: {error}", self.file.display());
         let mut target = Target::open(&self.file).map_err(failed)?;
         let out = io::BufWriter::new(&mut target.file);
-        archive::write(out, &meta, |put| state.each_row(put), |_| Ok(Vec::new()))
+        archive::write(out, &meta, |put| state.for_each_row(put), |_| Ok(Vec::new()))
             .and_then(|mut out| out.flush())
             .map_err(failed)?;
         target.keep()
-    }
-}
-
-impl Source for OfflineState {
-    fn position(&self) -> (u64, u64, u64) {
-        (self.index(), self.term(), self.put_count())
-    }
-
-    fn membership(&self) -> (Vec<(strongroom_raft::PeerInfo, bool)>, u64) {
-        self.members()
-    }
-
-    fn each_row(&self, put: &mut PutRow<'_>) -> io::Result<()> {
-        self.for_each_row(put)
     }
 }
 

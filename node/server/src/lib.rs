@@ -1,4 +1,5 @@
 //! Internal: the server. Configuration in, a serving node out, an exit code at the end.
+#![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,
     allow(
@@ -29,7 +30,7 @@ mod stop;
 mod tasks;
 
 pub use self::{
-    backup::save::{Source, describe},
+    backup::save::describe,
     cluster::{candidate::Candidate, format0::is_format0, init::bootstrap},
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SealBundle},
