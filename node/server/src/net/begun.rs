@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A stream of which the first bytes have been read: they are given again.
 pub(crate) struct Begun<S> {
-    head: Vec<u8>,
+    pub(super) head: Vec<u8>,
     given: usize,
     stream: S,
 }

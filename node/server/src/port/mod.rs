@@ -13,6 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use metrics::{Counter, counter, describe_counter};
 use serde_json::{Map, Value};

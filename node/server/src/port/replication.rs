@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Instant};
 
+use async_trait::async_trait;
 use strongroom_core::ports::{
     ClusterError,
     replication::{DrReplication, DrStatus, SecondaryTokenRequest},
