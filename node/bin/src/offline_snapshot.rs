@@ -86,9 +86,14 @@ impl OfflineSnapshot {
         let failed = |error: io::Error| format!("`{}`: {error}", self.file.display());
         let mut target = Target::open(&self.file).map_err(failed)?;
         let out = io::BufWriter::new(&mut target.file);
-        archive::write(out, &meta, |put| state.for_each_row(put), |_| Ok(Vec::new()))
-            .and_then(|mut out| out.flush())
-            .map_err(failed)?;
+        archive::write(
+            out,
+            &meta,
+            |put| state.for_each_row(put),
+            |_| Ok(Vec::new()),
+        )
+        .and_then(|mut out| out.flush())
+        .map_err(failed)?;
         target.keep()
     }
 }

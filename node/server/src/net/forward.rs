@@ -443,7 +443,7 @@ fn prepare(mut head: http::request::Parts) -> Result<http::request::Parts, Forwa
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicU32;
+    use std::sync::{Arc, atomic::AtomicU32};
 
     use super::*;
 
