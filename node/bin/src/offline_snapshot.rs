@@ -13,7 +13,7 @@ use strongroom_backup::snapshot::archive::{self, Own};
 use strongroom_base::{VERSION, clock, errors::chain};
 use strongroom_cli::{Context, Failure, options::Run, snapshot::Target};
 use strongroom_raft::{Identity, OfflineState};
-use strongroom_server::{process::options::cluster_uuid, unsealed::save::describe};
+use strongroom_server::{cluster_uuid, describe};
 
 /// `operator storage snapshot`.
 #[derive(Args)]

@@ -10,7 +10,7 @@ use strongroom_base::environment::Environment;
 use strongroom_cli::{
     Context, Failure, connection::ServerOptions, options::Run as _, output::Format, words,
 };
-use strongroom_server::process::hsm_helper;
+use strongroom_server::hsm_helper;
 
 use super::{
     commands::{Cli, definition},

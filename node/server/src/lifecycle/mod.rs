@@ -8,13 +8,14 @@
 //!
 //! Invariants
 //! - Only this task changes the phase, starts or stops Raft, or writes the identity; and the bundle too, but for new keys
-//!   that a restore brings ([`serving`](crate::unsealed::serving)).
+//!   that a restore brings ([`serving`](crate::tasks::serving)).
 //! - Every failure but a broken data directory or a fatal storage error is waited out with back-off: the listener stays
 //!   up, `seal-status` says why, nothing needs a person when the cause goes away.
 //! - Before unseal no connection to a peer is made or accepted.
 
 pub(crate) mod create;
-pub mod development;
+mod critical;
+pub(crate) mod development;
 pub(crate) mod joining;
 mod recovery;
 pub(crate) mod stage;
@@ -35,8 +36,8 @@ use tokio_util::sync::CancellationToken;
 use self::{
     create::{LOST_INIT, initialize, reply_when_ready, restore},
     joining::{WAITS, configured_targets, join_round, ordered_join, wait_for_unseal_keys},
-    stage::{FatalError, SealedNode, Stage},
-    startup::{StartError, announce, own_info, start},
+    stage::{FatalError, SealedNode, Stage, StartError},
+    startup::{announce, own_info, start},
 };
 use crate::{
     cluster::{
@@ -47,10 +48,8 @@ use crate::{
     keys::bundle::SealBundle,
     process::jittered,
     shared::{HAS_CLUSTER, Order, Phase, Shared},
-    unsealed::{
-        feature_level,
-        stop::{SEALED, shut_down},
-    },
+    stop::{SEALED, shut_down},
+    tasks::feature_level,
 };
 
 /// First and longest pause between attempts to unseal or to join.
@@ -351,8 +350,8 @@ async fn run(
     // Its tasks end with it, whatever becomes of the node.
     let life = stop.child_token();
     let _ended = life.clone().drop_guard();
-    let running = match start(shared, &identity, &bundle, keyring, stores, &life).await {
-        Ok(running) => running,
+    let (running, tasks) = match start(shared, &identity, &bundle, keyring, stores, &life).await {
+        Ok(started) => started,
         Err(StartError::Fatal(error)) => return Err(error),
         Err(StartError::Stopped) => return Ok(Stage::Stopped),
         Err(StartError::Again { why, stores }) => {
@@ -382,15 +381,15 @@ async fn run(
         () = stop.cancelled() => Ok(Stage::Stopped),
         () = refuse(orders) => Ok(Stage::Stopped),
         why = running.raft.fatal() => Err(FatalError::Storage(why)),
-        why = feature_level::follow(&shared.config.storage.path, &identity, &running) => Err(FatalError::FeatureLevel(why)),
-        name = running.task_died() => Err(FatalError::Task(name)),
+        why = feature_level::follow(&shared.config.storage.path, &identity, &running.key_store, &running.serving) => Err(FatalError::FeatureLevel(why)),
+        name = tasks.died() => Err(FatalError::Task(name)),
         why = running.raft.removed() => {
             shut_down(&running).await;
             Ok(Stage::Removed { bundle: Box::new(bundle), why })
         }
         () = running.seal.cancelled() => {
             // The newest that this node has opened.
-            let bundle = SealBundle::clone(&running.bundle.load());
+            let bundle = SealBundle::clone(&running.key_store.bundle.load());
             let can_be_opened = shared.hsm.lock(&bundle.config);
             // Whoever has asked for it is answered now: nothing is served any more.
             set_failed(shared, &bundle, if can_be_opened { WAITS } else { SEALED });

@@ -1,0 +1,9 @@
+//! Copies of the data: snapshots on request and on a schedule, the continuous backup, and the seal keys that they need.
+
+pub(crate) mod continuous;
+mod names;
+pub(crate) mod retained;
+pub(crate) mod save;
+pub(crate) mod scheduled;
+mod spool;
+pub(crate) mod state;

@@ -1,0 +1,187 @@
+//! Transfers leadership from a node that has lost its seal to a voter that has not.
+//!
+//! A seal counts as lost while its HSM is unreachable, its key has failed a proof, or it does not decrypt the newest keys. A request that
+//! has failed for that reason starts a transfer at once, and waits for it.
+//!
+//! Invariants
+//! - The successor has just passed the checks that this node fails, so leadership does not circle when all nodes have lost their seals.
+//! - While no successor is known to exist, no request waits.
+//! - Members are asked only what release 0.2.0 responds to, and no check logs in to an HSM.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use strongroom_base::errors::chain;
+use strongroom_core::ports::SealFailover;
+use strongroom_seal::hsm::{Health, HsmError};
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
+
+use super::transfer::{self, TRANSFER_TIMEOUT};
+use crate::{
+    handles::{Cluster, KeyStore},
+    keys::bundle::SealBundle,
+    rotation::key_report,
+};
+
+const POLL: Duration = Duration::from_millis(250);
+/// How long a loss lasts before a transfer starts without a request, since reconnecting may cure it. Also the pause between such attempts.
+const GRACE: Duration = Duration::from_secs(1);
+/// For a node to prove its seal key.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest time that a request waits for the outcome.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Returns 200 unless the node is sealed, stopping or damaged, or its seal key has failed its proof.
+const HEALTH: &str = "/v1/sys/health?standbyok=true&drsecondarycode=200&haunhealthycode=200";
+
+/// What requests share with the task.
+pub(crate) struct Failover {
+    is_lost: AtomicBool,
+    /// This leader has lost its seal, and the last attempt has found no successor.
+    is_stranded: AtomicBool,
+    requested: Notify,
+    /// Of the last attempt.
+    outcome: watch::Sender<SealFailover>,
+}
+
+impl Failover {
+    pub(crate) fn new() -> Self {
+        Self {
+            is_lost: AtomicBool::new(false),
+            is_stranded: AtomicBool::new(false),
+            requested: Notify::new(),
+            outcome: watch::Sender::new(SealFailover::Impossible),
+        }
+    }
+
+    /// Whether the seal was lost at the last poll.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.is_lost.load(Ordering::Relaxed)
+    }
+
+    /// Waits for the next attempt to end. Concurrent requests share it.
+    pub(crate) async fn request(&self, deadline: Instant) -> SealFailover {
+        let mut outcome = self.outcome.subscribe();
+        if self.is_stranded.load(Ordering::Relaxed) {
+            return SealFailover::Impossible;
+        }
+        self.requested.notify_one();
+        // The rest of the request's time is for executing it elsewhere.
+        let patience = deadline.saturating_duration_since(Instant::now()) / 2;
+        match timeout(patience.min(REQUEST_TIMEOUT), outcome.changed()).await {
+            Ok(Ok(())) => *outcome.borrow(),
+            Ok(Err(_)) | Err(_) => SealFailover::Impossible,
+        }
+    }
+}
+
+/// Never returns.
+pub(crate) async fn run(cluster: Arc<Cluster>, key_store: Arc<KeyStore>, state: Arc<Failover>) {
+    let mut due = Instant::now() + GRACE;
+    loop {
+        let is_requested = timeout(POLL, state.requested.notified()).await.is_ok();
+        let health = key_store.seal_health();
+        let is_lost = !matches!(health, Health::Ok | Health::Locked) || has_wrong_keys(&key_store);
+        state.is_lost.store(is_lost, Ordering::Relaxed);
+        if !is_lost || !cluster.raft.role().is_ready_leader {
+            state.is_stranded.store(false, Ordering::Relaxed);
+            due = Instant::now() + GRACE;
+        }
+        if is_requested || Instant::now() >= due {
+            let outcome = attempt(&cluster, &key_store).await;
+            let is_stranded = outcome == SealFailover::Impossible;
+            state.is_stranded.store(is_stranded, Ordering::Relaxed);
+            state.outcome.send_replace(outcome);
+            due = Instant::now() + GRACE;
+        }
+    }
+}
+
+fn has_wrong_keys(key_store: &KeyStore) -> bool {
+    key_store.are_old.load(Ordering::Relaxed) || key_store.failed_proof().is_some()
+}
+
+async fn attempt(cluster: &Cluster, key_store: &KeyStore) -> SealFailover {
+    let leads = || cluster.raft.role().is_ready_leader;
+    if !leads() {
+        return SealFailover::OtherLeader;
+    }
+    let candidates = transfer::candidates(cluster);
+    if candidates.is_empty() {
+        return SealFailover::Impossible;
+    }
+    if seal_works(key_store).await {
+        return SealFailover::SealWorks;
+    }
+    // Until then, a failed transfer is tried again.
+    let until = Instant::now() + TRANSFER_TIMEOUT;
+    loop {
+        let mut failure = None;
+        let check = |member| can_lead(cluster, key_store, member);
+        let failed = |_, error| failure = Some(error);
+        // All are checked at once, so a member that is down delays nothing.
+        let (all, at_once) = (candidates.clone(), candidates.len());
+        let successor = transfer::to_first(&cluster.raft, all, at_once, check, failed).await;
+        if successor.is_some() {
+            tracing::info!("this node cannot use its HSM or seal; transferred leadership");
+            return SealFailover::OtherLeader;
+        }
+        match failure {
+            _ if !leads() => return SealFailover::OtherLeader,
+            None => return SealFailover::Impossible,
+            Some(error) if Instant::now() >= until => {
+                tracing::warn!(error = %chain(&error), "this node cannot use its HSM or seal, and transferring leadership failed");
+                return SealFailover::Impossible;
+            }
+            Some(_) => tokio::time::sleep(POLL).await,
+        }
+    }
+}
+
+/// Whether one of this node's seals proves the active key now.
+async fn seal_works(key_store: &KeyStore) -> bool {
+    if has_wrong_keys(key_store) {
+        return false;
+    }
+    let bundle = key_store.bundle.load_full();
+    let config = &bundle.config;
+    // Such a key is in memory, and serves requests without its key server.
+    if config.active_parts().any(|part| part.kept.is_some()) {
+        return true;
+    }
+    // A full queue would follow the leadership to the next node.
+    let proof = timeout(PROBE_TIMEOUT, key_store.hsm.try_any_seal(config)).await;
+    matches!(proof, Ok(Ok(()) | Err(HsmError::Overloaded)))
+}
+
+/// Whether the member is healthy, and one of its seals proves the active key now.
+async fn can_lead(cluster: &Cluster, key_store: &KeyStore, member: u64) -> bool {
+    let deadline = Instant::now() + PROBE_TIMEOUT;
+    let keys_are_old = key_store.are_old.load(Ordering::Relaxed);
+    let Ok(Some(newest)) = SealBundle::from_state(&cluster.raft.state()) else {
+        return false;
+    };
+    // A member may lag a moment behind a rotation, which matters only if that is what this node fails at.
+    let min_index = if keys_are_old { newest.index } else { 0 };
+    if !transfer::is_healthy(cluster, member, HEALTH, deadline).await {
+        return false;
+    }
+    let mut proofs = FuturesUnordered::new();
+    for part in newest.config.active_parts() {
+        proofs.push(key_report::prove_on(cluster, member, part, deadline));
+    }
+    while let Some(proved) = proofs.next().await {
+        if proved.is_some_and(|index| index >= min_index) {
+            return true;
+        }
+    }
+    false
+}
