@@ -23,6 +23,7 @@ pub mod format0;
 pub mod fuzz;
 pub mod http;
 pub mod import;
+mod initial;
 mod jobs;
 mod message;
 mod state;
@@ -66,14 +67,13 @@ pub mod rewrap {
 }
 
 pub use strongroom_kit::{duration, made::augment_entropy};
-use zeroize::Zeroizing;
 
-use self::ports::{Barrier, BarrierError, SealWrap, StoredBatch};
 pub use self::{
     http::{
         Certificates, Connection, ForwardedFor, HttpSettings, JsonLimits, Limits, MetricsAccess,
         NOT_LEADER, Payload, RequestBody, Service, alarm, drain, is_among, places,
     },
+    initial::{FirstEntriesError, initial_writes},
     jobs::{seal_wrap, sweep::Broom},
     message::VERSION,
     ports::{integrity, request_id, restore, upgrade},
@@ -87,30 +87,3 @@ pub use self::{
         seal::shares::SharesSuffice,
     },
 };
-
-/// Why the first entries of a cluster could not be made.
-#[derive(Debug, thiserror::Error)]
-pub enum FirstEntriesError {
-    /// See [`BarrierError`].
-    #[error(transparent)]
-    Barrier(#[from] BarrierError),
-    /// The root token.
-    #[error(transparent)]
-    Token(#[from] strongroom_kit::Failure),
-}
-
-/// What a new cluster's state starts with (mounts and the root token), encrypted; and the root token, once: `root_token`, or a random one.
-pub async fn initial_writes(
-    barrier: &dyn Barrier,
-    wrap: &dyn SealWrap,
-    now_ms: u64,
-    root_token: Option<&str>,
-) -> Result<(StoredBatch, Zeroizing<String>), FirstEntriesError> {
-    let mut batch = storage::Batch::default();
-    mounts::initial(&mut batch);
-    state::rights::changed(&mut batch);
-    let root_token = token::new_root(barrier, now_ms, root_token, &mut batch)?;
-    let id = request_id::RequestId::random();
-    let encrypted = storage::encrypt(barrier, wrap, batch, &id).await?;
-    Ok((encrypted.batch, root_token))
-}

@@ -26,7 +26,6 @@ use super::{
     limits::{Seat, TOO_MANY_UNAUTHENTICATED},
     places::Place,
     request::{self, Bounds},
-    snapshot::drain,
 };
 use crate::{
     dispatch::{self, Facts, failover},
@@ -45,6 +44,10 @@ const UNAUTHENTICATED_BODY: usize = 256 << 10;
 const UNAUTHENTICATED_TIME: Duration = Duration::from_secs(10);
 /// Most room that is made for a body before it arrives, bytes.
 const RESERVED_BODY: usize = 32 << 10;
+/// What is still taken of the body of a restore that is refused: a client that is cut off while it sends does not see
+/// the answer.
+const DRAIN_BYTES: usize = 32 << 20;
+const DRAIN_TIME: Duration = Duration::from_secs(3);
 
 /// A request that may go on.
 pub(super) struct Admitted<'s> {
@@ -397,6 +400,21 @@ async fn whole<B: RequestBody>(
         held += more;
     }
     Ok(whole.freeze())
+}
+
+/// Takes a bounded part of the body of a restore that nobody wants, so that its sender comes to read the answer.
+pub async fn drain(body: &mut Stream) {
+    let drain = async {
+        let mut taken = 0;
+        while let Some(Ok(frame)) = body.frame().await {
+            taken += frame.data_ref().map_or(0, bytes::Bytes::len);
+            if taken > DRAIN_BYTES {
+                return;
+            }
+        }
+    };
+    // A slow client does not see the answer.
+    let _ = tokio::time::timeout(DRAIN_TIME, drain).await;
 }
 
 #[cfg(test)]

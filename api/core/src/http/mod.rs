@@ -47,19 +47,19 @@ use std::{
 use bytes::Bytes;
 use http::{Request, Response, Version, header};
 
-use self::{
-    alarm::{Alarms, Elapsed},
-    limits::request_metrics,
-    redirect::{clean_path, redirect},
-    timeouts::before,
-};
 pub use self::{
+    admit::drain,
     client::{Connection, ForwardedFor, is_among},
     json_limits::JsonLimits,
     limits::Limits,
     metrics::MetricsAccess,
     settings::HttpSettings,
-    snapshot::drain,
+};
+use self::{
+    alarm::{Alarms, Elapsed},
+    limits::request_metrics,
+    redirect::{clean_path, redirect},
+    timeouts::before,
 };
 pub use crate::message::{
     client::{Certificates, ClientAddr},

@@ -12,7 +12,6 @@ use std::{
 };
 
 use http::{Method, Request};
-use http_body_util::BodyExt as _;
 use strongroom_kit::Operation;
 
 use super::{
@@ -33,10 +32,6 @@ use crate::{
 
 /// Longest time a transfer may take; one that stands still is cut off long before.
 pub(super) const LONGEST: Duration = Duration::from_secs(24 * 3600);
-/// What is still taken of the body of a restore that is refused: a client that is cut off while it sends does not see
-/// the answer.
-const DRAIN_BYTES: usize = 32 << 20;
-const DRAIN_TIME: Duration = Duration::from_secs(3);
 /// How long a request for a stale snapshot waits for a leader.
 const STALE_AFTER: Duration = Duration::from_secs(2);
 
@@ -159,19 +154,4 @@ impl Server {
             }
         }
     }
-}
-
-/// Takes a bounded part of the body of a restore that nobody wants, so that its sender comes to read the answer.
-pub async fn drain(body: &mut Stream) {
-    let drain = async {
-        let mut taken = 0;
-        while let Some(Ok(frame)) = body.frame().await {
-            taken += frame.data_ref().map_or(0, bytes::Bytes::len);
-            if taken > DRAIN_BYTES {
-                return;
-            }
-        }
-    };
-    // A slow client does not see the answer.
-    let _ = tokio::time::timeout(DRAIN_TIME, drain).await;
 }

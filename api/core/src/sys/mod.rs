@@ -74,7 +74,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         seal::shares::rekey::endpoints(),
         changing_mounts(access::audits::endpoints()),
         cluster::snapshot_auto::endpoints(),
-        cluster::snapshot_locations::endpoints(),
+        cluster::snapshot_location_endpoints::endpoints(),
         cluster::backup::endpoints(),
         diagnostics::usage::endpoints(),
         diagnostics::host::endpoints(),

@@ -18,9 +18,8 @@ use strongroom_kit::{
 
 use super::{
     destination::{Destination, WithDestination},
-    locations::Locations,
+    locations::{BucketLocation, Locations},
     snapshot_auto::{check_name, exclusive_batch, is_first_timeline, number, rfc3339},
-    snapshot_locations::BucketLocation,
 };
 use crate::{
     ports::RequestId,

@@ -6,9 +6,10 @@
 
 use std::time::Instant;
 
-use strongroom_kit::Failure;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Failure, crypto::Sha256};
 
-use super::snapshot_locations::BucketLocation;
+use super::destination::Destination;
 use crate::{
     ports::RequestId,
     state::core::Core,
@@ -17,6 +18,27 @@ use crate::{
 
 const MAX_LOCATIONS: usize = 128;
 const MALFORMED: &str = "snapshot or backup location";
+
+/// Where the snapshots of one schedule are in a bucket.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BucketLocation {
+    /// The bucket, prefix and credentials.
+    pub destination: Destination,
+    /// What the files' names start with.
+    pub file_prefix: String,
+}
+
+impl BucketLocation {
+    /// An ID that depends on the files, and not on the credentials.
+    pub(super) fn id(&self) -> String {
+        let to = &self.destination;
+        let place = format!("{} {}", to.endpoint_url(), to.url(&self.file_prefix));
+        hex::encode(Sha256::digest(place.as_bytes()))
+            .chars()
+            .take(32)
+            .collect()
+    }
+}
 
 /// The folders of one feature's locations. Each has one entry per location ID.
 pub(super) struct Locations {

@@ -24,7 +24,7 @@ use strongroom_kit::{
 
 use super::{
     destination::{Destination, StorageType, WithDestination},
-    snapshot_locations::{self, BucketLocation},
+    snapshot_locations::{self, BucketLocation, DESTINATIONS},
 };
 use crate::{
     message::response::object,
@@ -328,7 +328,7 @@ async fn write(cx: At<'_>, given: WithDestination<Parameters>) -> Result<(), Fai
         };
         schedule.location = location.id();
         schedule.revision = changed;
-        location.put(core, &mut batch).await?;
+        DESTINATIONS.put(core, &location, &mut batch).await?;
         user_of(core, &schedule.location).await?
     } else {
         directory_user(core, &name, &schedule).await?

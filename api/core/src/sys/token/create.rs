@@ -16,16 +16,14 @@ use strongroom_kit::{
     fields::Texts,
 };
 
-use super::{
-    endpoints::still_there,
-    roles::{TokenRole, lesser_limit},
-};
+use super::roles::{TokenRole, lesser_limit};
 use crate::{
+    ports::Expect,
     state::{
         mounts::MountRows,
         rights::Caller,
         token::{
-            DEFAULT_POLICY, ROOT_POLICY, TokenEntry, auth, found_family, id, is_free,
+            DEFAULT_POLICY, ROOT_POLICY, Remembered, TokenEntry, auth, found_family, id, is_free,
             issue::{allowed_form, issue, networks, normalized, policies},
         },
     },
@@ -442,6 +440,13 @@ fn display_name(given: &str) -> String {
     };
     let name: String = format!("token-{given}").chars().map(plain).collect();
     name.trim_end_matches('-').to_owned()
+}
+
+/// What is written is written only if the token is as it was.
+pub(super) fn still_there(known: &Remembered, batch: &mut Batch) {
+    if let Some(key) = &known.stored_key {
+        batch.check_stored(key.to_vec(), Expect::ModIndex(known.mod_index));
+    }
 }
 
 #[cfg(test)]

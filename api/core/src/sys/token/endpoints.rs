@@ -12,7 +12,7 @@ use strongroom_kit::{
 };
 
 use super::{
-    create::create,
+    create::{create, still_there},
     orphan,
     roles::{self, TokenRole, lesser_limit},
 };
@@ -58,13 +58,6 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         write ("tidy",               tidy,            "Starts a cleanup of expired and revoked tokens, which also runs automatically").runs(Leader),
     ])
 });
-
-/// What is written is written only if the token is as it was.
-pub(super) fn still_there(known: &Remembered, batch: &mut Batch) {
-    if let Some(key) = &known.stored_key {
-        batch.check_stored(key.to_vec(), Expect::ModIndex(known.mod_index));
-    }
-}
 
 /// The properties of a token.
 #[derive(Serialize, JsonSchema)]

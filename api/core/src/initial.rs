@@ -1,0 +1,36 @@
+//! The state that a new cluster starts with.
+
+use zeroize::Zeroizing;
+
+use crate::{
+    ports::{Barrier, BarrierError, RequestId, SealWrap, StoredBatch},
+    state::{mounts, rights, token},
+    storage::{self, Batch},
+};
+
+/// Why the first entries of a cluster could not be made.
+#[derive(Debug, thiserror::Error)]
+pub enum FirstEntriesError {
+    /// See [`BarrierError`].
+    #[error(transparent)]
+    Barrier(#[from] BarrierError),
+    /// The root token.
+    #[error(transparent)]
+    Token(#[from] strongroom_kit::Failure),
+}
+
+/// What a new cluster's state starts with (mounts and the root token), encrypted; and the root token, once: `root_token`, or a random one.
+pub async fn initial_writes(
+    barrier: &dyn Barrier,
+    wrap: &dyn SealWrap,
+    now_ms: u64,
+    root_token: Option<&str>,
+) -> Result<(StoredBatch, Zeroizing<String>), FirstEntriesError> {
+    let mut batch = Batch::default();
+    mounts::initial(&mut batch);
+    rights::changed(&mut batch);
+    let root_token = token::new_root(barrier, now_ms, root_token, &mut batch)?;
+    let id = RequestId::random();
+    let encrypted = storage::encrypt(barrier, wrap, batch, &id).await?;
+    Ok((encrypted.batch, root_token))
+}
