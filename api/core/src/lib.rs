@@ -17,6 +17,7 @@
 )]
 
 pub mod audit;
+mod compat;
 mod dispatch;
 pub mod format0;
 #[cfg(any(test, feature = "fuzz"))]
@@ -55,7 +56,13 @@ pub mod ports {
         barrier::*, cluster::*, diagnostics::*, join::*, kms::*, seal::*, seal_report::*,
         seal_wrap::*, snapshot::*, store::*, stream::*, timer::*,
     };
-    pub use crate::sys::Node;
+    pub use crate::{
+        compat::Node,
+        sys::node::{
+            LocalNode, NodeCluster, NodeDiagnostics, NodeHealth, NodeKeyManagement, NodeLifecycle,
+            NodeParts, NodeShares, NodeSnapshots,
+        },
+    };
 }
 
 /// Re-encryption of everything that old keys protect.

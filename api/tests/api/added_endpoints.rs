@@ -1,7 +1,7 @@
 //! A wildcard policy with exceptions, written for Vault, gains nothing through the endpoints that Vault lacks.
 
 use serde_json::{Value, json};
-use strongroom_api::ports::Node as _;
+use strongroom_api::ports::LocalNode as _;
 use strongroom_kit::feature::MAX_LEVEL;
 
 use crate::support::lab::{Lab, token_in};

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use strongroom_api::{backup, ports::Node as _};
+use strongroom_api::{backup, ports::LocalNode as _};
 
 use crate::support::lab::Lab;
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
-use strongroom_api::{Broom, ports::Node as _};
+use strongroom_api::{Broom, ports::LocalNode as _};
 
 use crate::support::{
     Fault,

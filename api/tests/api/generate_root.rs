@@ -30,7 +30,7 @@ impl Caller<'_> {
             },
             ..settings()
         };
-        let service = Service::for_clients(self.node.port(), settings);
+        let service = Service::client_api(self.node.port(), settings);
         let kind = if self.old { "" } else { "-token" };
         let path = format!("sys/generate-root{kind}/{action}");
         let body = if method == "PUT" {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::HeaderValue;
 use serde_json::{Value, json};
 use strongroom_api::{
-    ports::{Barrier as _, Node as _, Remembered, StoreError, StoredBatch},
+    ports::{Barrier as _, LocalNode as _, Remembered, StoreError, StoredBatch},
     request_id::RequestId,
     storage::{Batch, Layer, StorageError},
 };

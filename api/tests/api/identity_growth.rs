@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
-use strongroom_api::ports::Node as _;
+use strongroom_api::ports::LocalNode as _;
 use strongroom_kit::feature::MAX_LEVEL;
 
 use crate::support::{

@@ -5,7 +5,7 @@ use strongroom_api::{
     VERSION,
     import::{AuditDevice, Item, Row},
     mounts::Mount,
-    ports::Node as _,
+    ports::LocalNode as _,
 };
 use strongroom_kit::Text;
 

@@ -8,7 +8,7 @@ use crate::support::{Answer, Cluster, TestNode, request};
 
 /// Through a listener with the default limits.
 async fn post(node: &std::sync::Arc<TestNode>, token: &str, path: &str, body: &Value) -> Answer {
-    let service = Service::for_clients(node.port(), HttpSettings::default());
+    let service = Service::client_api(node.port(), HttpSettings::default());
     Answer::of(&service, request("POST", path, token, &body.to_string())).await
 }
 

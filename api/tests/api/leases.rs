@@ -477,7 +477,7 @@ async fn each_mount_has_its_regular_work_done_whatever_others_do() {
     let stuck = json!({ "type": "things" });
     lab.set("sys/mounts/stuck", stuck).await;
     let stuck = accessor(lab, "stuck").await;
-    let core = strongroom_api::ports::Node::core(&*lab.nodes[0]).unwrap();
+    let core = strongroom_api::ports::LocalNode::core(&*lab.nodes[0]).unwrap();
     let mut broom = strongroom_api::Broom::default();
     let rounds = |accessor: &str| outside(accessor, |outside| outside.rounds);
     while rounds(&things.accessor) < 1 || rounds(&stuck) < 1 {

@@ -1,7 +1,7 @@
 //! Text that is stored as it was sent must be readable by version 0.1.0 until the upgrade is finalized.
 
 use serde_json::json;
-use strongroom_api::ports::Node as _;
+use strongroom_api::ports::LocalNode as _;
 
 use crate::support::lab::Lab;
 

@@ -25,7 +25,7 @@ async fn requests_are_bounded_but_health_always_answers() {
         limits: Limits::new(2, 1 << 20),
         ..settings()
     };
-    let service = Service::for_clients(nodes[0].port(), settings);
+    let service = Service::client_api(nodes[0].port(), settings);
     let mut held = Vec::new();
     for _ in 0..2 {
         held.push(unfinished_put(&service, "/v1/sys/mounts/kv", &token).await);
@@ -71,14 +71,11 @@ fn endless(method: &str, path: &str, token: &str) -> (Request<Stream>, Arc<Atomi
 async fn without_a_valid_token_no_body_is_read() {
     let (cluster, nodes, token) = Cluster::start(2).await;
     let services = [
-        ("leader", Service::for_clients(nodes[0].port(), settings())),
-        (
-            "follower",
-            Service::for_clients(nodes[1].port(), settings()),
-        ),
+        ("leader", Service::client_api(nodes[0].port(), settings())),
+        ("follower", Service::client_api(nodes[1].port(), settings())),
         (
             "sent on",
-            Service::for_followers(nodes[0].port(), settings()),
+            Service::follower_api(nodes[0].port(), settings()),
         ),
     ];
     for (who, service) in &services {
@@ -97,7 +94,7 @@ async fn without_a_valid_token_no_body_is_read() {
         }
     }
     cluster.set_impatient(true);
-    let service = Service::for_clients(nodes[1].port(), cluster.settings());
+    let service = Service::client_api(nodes[1].port(), cluster.settings());
     let (asked, read) = endless("PUT", "kv/a", &token);
     let answer = service.answer(asked, &here()).await;
     assert_eq!(
@@ -146,8 +143,8 @@ async fn what_a_parsed_body_takes_is_bounded_whatever_is_in_it() {
         ),
     ] {
         for service in [
-            Service::for_clients(nodes[0].port(), wide.clone()),
-            Service::for_followers(nodes[0].port(), wide.clone()),
+            Service::client_api(nodes[0].port(), wide.clone()),
+            Service::follower_api(nodes[0].port(), wide.clone()),
         ] {
             let answer = Answer::of(&service, request("PUT", path, token, &body)).await;
             assert_eq!(answer.code(), status, "{what}: {answer:?}");
@@ -164,7 +161,7 @@ async fn what_a_parsed_body_takes_is_bounded_whatever_is_in_it() {
         limits: Limits::new(100, 1 << 20),
         ..wide
     };
-    let service = Service::for_clients(nodes[0].port(), narrow);
+    let service = Service::client_api(nodes[0].port(), narrow);
     for (many, status) in [(1_000, 204), (10_000, 503)] {
         let body = array("[0]", many);
         let answer = Answer::of(&service, request("PUT", "kv/a", token, &body)).await;
@@ -181,8 +178,8 @@ async fn unauthenticated_clients_keep_nobody_out() {
         max_request_duration: Duration::from_secs(600),
         ..settings()
     };
-    let clients = Service::for_clients(nodes[0].port(), settings.clone());
-    let followers = Service::for_followers(nodes[0].port(), settings);
+    let clients = Service::client_api(nodes[0].port(), settings.clone());
+    let followers = Service::follower_api(nodes[0].port(), settings);
     let attacker = Connection::new([10, 6, 6, 6].into(), None);
     let taken_away = Arc::new(AtomicUsize::new(0));
     let all = 200;
@@ -229,8 +226,8 @@ async fn nodes_have_places_of_their_own() {
         max_request_duration: Duration::from_secs(600),
         ..settings()
     };
-    let clients = Service::for_clients(nodes[0].port(), settings.clone());
-    let followers = Service::for_followers(nodes[0].port(), settings);
+    let clients = Service::client_api(nodes[0].port(), settings.clone());
+    let followers = Service::follower_api(nodes[0].port(), settings);
     for (holds, other) in [(&clients, &followers), (&followers, &clients)] {
         let (asked, read) = endless("PUT", "kv/a", &token);
         let (service, stop) = (holds.clone(), here());
@@ -254,7 +251,7 @@ async fn an_index_out_of_reach_is_not_waited_for() {
         max_request_duration: Duration::from_secs(3600),
         ..settings()
     };
-    let service = Service::for_clients(nodes[1].port(), settings);
+    let service = Service::client_api(nodes[1].port(), settings);
     let now = cluster.state.lock().unwrap().index;
     for (path, token, seen, status) in [
         ("kv/a", token.as_str(), u64::MAX, 412),
@@ -329,7 +326,7 @@ async fn a_listener_can_withhold_the_replication_status() {
             hides_replication_status,
             ..settings()
         };
-        let service = Service::for_clients(nodes[0].port(), settings);
+        let service = Service::client_api(nodes[0].port(), settings);
         for path in ["status", "dr/status", "performance/status"] {
             let path = format!("sys/replication/{path}");
             let response = Answer::of(&service, request("GET", &path, &token, "")).await;
@@ -346,7 +343,7 @@ async fn metrics_are_for_those_who_may() {
             metrics: access,
             ..settings()
         };
-        Service::for_clients(nodes[1].port(), settings)
+        Service::client_api(nodes[1].port(), settings)
     };
     let ask =
         |method: &str, token: &str| request(method, "sys/metrics?format=prometheus", token, "");

@@ -15,6 +15,7 @@ mod backup;
 mod body_paths;
 mod bulk;
 mod cluster;
+mod compat;
 mod deposed;
 mod direct_wrap;
 mod fields;

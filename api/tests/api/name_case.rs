@@ -1,7 +1,7 @@
 //! Names are lowered as in Vault, and those that version 0.2.0 lowered differently keep their meaning.
 
 use serde_json::{Value, json};
-use strongroom_api::ports::Node as _;
+use strongroom_api::ports::LocalNode as _;
 use strongroom_kit::{
     Operation::{Delete, List, Read, Write},
     testing::TestMount,

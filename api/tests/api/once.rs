@@ -66,7 +66,7 @@ async fn in_a_storm_of_logins_every_token_that_is_given_out_works_and_no_others_
     };
     let nodes = lab.nodes.iter();
     let nodes: Vec<_> = nodes
-        .map(|node| Service::for_clients(node.port(), patient.clone()))
+        .map(|node| Service::client_api(node.port(), patient.clone()))
         .collect();
     let logins = (0..100).map(|turn| {
         let login = request("POST", "auth/approle/login", "", r#"{"role_id":"r"}"#);

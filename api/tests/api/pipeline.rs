@@ -70,7 +70,7 @@ async fn a_forwarded_request_is_never_sent_on() {
     let (cluster, nodes, token) = Cluster::start(2).await;
     for leader in [Some(0), None] {
         cluster.set_leader(leader);
-        let forwarded = Service::for_followers(nodes[1].port(), settings());
+        let forwarded = Service::follower_api(nodes[1].port(), settings());
         let answer = Answer::of(&forwarded, request("PUT", "kv/a", &token, "{}")).await;
         assert_eq!(answer.code(), 503);
         assert!(answer.headers.contains_key(&NOT_LEADER));
@@ -124,7 +124,7 @@ async fn a_read_that_writes_is_carried_out_by_the_leader() {
         }
     }
     // It waits for a leader like a write, and one that was sent on is not sent on again.
-    let forwarded = Service::for_followers(nodes[1].port(), settings());
+    let forwarded = Service::follower_api(nodes[1].port(), settings());
     let answer = Answer::of(&forwarded, read()).await;
     assert_eq!(answer.headers[&NOT_LEADER], "nothing-done");
     let mut forbidden = read();
@@ -597,7 +597,7 @@ async fn bodies_are_bounded_together_too() {
         limits: Limits::new(100, 16 << 10),
         ..HttpSettings::default()
     };
-    let service = Service::for_clients(nodes[0].port(), settings);
+    let service = Service::client_api(nodes[0].port(), settings);
     // Sixteen bodies that do not end hold all there is.
     let mut held = Vec::new();
     for _ in 0..16 {
@@ -630,7 +630,7 @@ async fn bodies_are_bounded() {
         let frame = r#"{"a":""}"#.len();
         let body = format!(r#"{{"a":"{}"}}"#, "x".repeat(size - frame));
         assert_eq!(body.len(), size);
-        let service = Service::for_clients(nodes[0].port(), settings);
+        let service = Service::client_api(nodes[0].port(), settings);
         let answer = Answer::of(&service, request("PUT", "kv/a", &token, &body)).await;
         assert_eq!(answer.code(), status, "{size}");
         if status == 413 {

@@ -1,7 +1,7 @@
 //! Policies and handlers must read a request the same way.
 
 use serde_json::{Value, json};
-use strongroom_api::ports::Node as _;
+use strongroom_api::ports::LocalNode as _;
 
 use crate::support::lab::{Lab, token_in};
 

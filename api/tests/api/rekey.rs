@@ -28,7 +28,7 @@ impl Caller<'_> {
             },
             ..settings()
         };
-        let service = Service::for_clients(self.node.port(), settings);
+        let service = Service::client_api(self.node.port(), settings);
         let path = format!("sys/{}/{action}", self.at);
         let body = if method == "PUT" || body.get("nonce").is_some() {
             body.to_string()

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use strongroom_api::{ports::Node as _, request_id::RequestId, storage::Batch};
+use strongroom_api::{ports::LocalNode as _, request_id::RequestId, storage::Batch};
 
 use crate::support::lab::{Lab, token_in};
 

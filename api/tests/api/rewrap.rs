@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use strongroom_api::{ports::Node as _, rewrap, seal_wrap::Converter, storage::StorageError};
+use strongroom_api::{ports::LocalNode as _, rewrap, seal_wrap::Converter, storage::StorageError};
 
 use crate::support::{Fault, NOW_MS, lab::Lab};
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use strongroom_api::{ports::Node as _, seal_wrap::Converter};
+use strongroom_api::{ports::LocalNode as _, seal_wrap::Converter};
 
 use crate::support::lab::{Lab, may};
 

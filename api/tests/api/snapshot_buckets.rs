@@ -1,7 +1,7 @@
 //! Snapshot schedules that write to a bucket, and their locations.
 
 use serde_json::{Value, json};
-use strongroom_api::{ports::Node as _, snapshot_locations};
+use strongroom_api::{ports::LocalNode as _, snapshot_locations};
 
 use crate::support::lab::Lab;
 

@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::{Value, json};
 use strongroom_api::{
-    ports::Node as _,
+    ports::LocalNode as _,
     seal_wrap::{Converter, direct_user},
 };
 

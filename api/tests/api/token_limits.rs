@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use strongroom_api::{
-    ports::Node as _,
+    ports::LocalNode as _,
     request_id::RequestId,
     storage::{Batch, Layer},
 };

@@ -369,7 +369,7 @@ async fn a_revocation_that_is_cut_off_is_finished_by_the_next_leader() {
     }
     lab.cluster
         .fail_next_commits(&[Fault::None, Fault::None, Fault::NotLeader]);
-    let core = strongroom_api::ports::Node::core(&*lab.nodes[0]).unwrap();
+    let core = strongroom_api::ports::LocalNode::core(&*lab.nodes[0]).unwrap();
     let mut broom = strongroom_api::Broom::default();
     let cut_off = broom.sweep(&core, lab.cluster.now_ms()).await;
     assert!(cut_off.is_err());
@@ -399,7 +399,7 @@ async fn a_new_leader_goes_on_where_the_last_one_was() {
     // A clock that was wrong for a while keeps nothing from being cleared away later.
     lab.cluster.pass(10_000);
     lab.sweep().await;
-    let core = strongroom_api::ports::Node::core(&*lab.nodes[0]).unwrap();
+    let core = strongroom_api::ports::LocalNode::core(&*lab.nodes[0]).unwrap();
     let wrong = lab.cluster.now_ms() + 10_000_000;
     let mut broom = strongroom_api::Broom::default();
     broom.sweep(&core, wrong).await.unwrap();
@@ -414,7 +414,7 @@ async fn a_new_leader_goes_on_where_the_last_one_was() {
 #[tokio::test]
 async fn a_new_leader_does_not_look_at_every_moment_since_the_first() {
     let lab = Lab::new(2).await;
-    let core = strongroom_api::ports::Node::core(&*lab.nodes[0]).unwrap();
+    let core = strongroom_api::ports::LocalNode::core(&*lab.nodes[0]).unwrap();
     let mut broom = strongroom_api::Broom::default();
     for _ in 0..100 {
         broom.sweep(&core, lab.cluster.now_ms()).await.unwrap();

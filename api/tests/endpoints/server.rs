@@ -24,7 +24,7 @@ pub(crate) async fn send(
     call: &Call,
     certificates: &Certificates,
 ) -> Answer {
-    let service = Service::for_clients(node.port(), cluster.settings());
+    let service = Service::client_api(node.port(), cluster.settings());
     let connection = here().showing(Arc::clone(certificates));
     let response = Box::pin(service.answer(call.encode().map(Full::new), &connection)).await;
     let (head, body) = response.into_parts();

@@ -164,7 +164,7 @@ async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Res
             listener.timeouts,
             listener.proxies.clone(),
             tls,
-            Service::for_clients(node, settings),
+            Service::client_api(node, settings),
             stop_clients.clone(),
         ));
     }
@@ -182,7 +182,7 @@ async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Res
             listener.http.timeouts,
             listener.http.proxies.clone(),
             None,
-            Service::for_clients(node, settings),
+            Service::client_api(node, settings),
             stop_clients.clone(),
         ));
     }

@@ -18,13 +18,13 @@ use crate::{
         token,
     },
     storage::Storage,
-    sys::{self, Node, Sys},
+    sys::{self, LocalNode, Sys},
 };
 
 /// Serves an endpoint that is about this node and works while it is sealed, such as `sys/health`. There is no token to check, no audit
 /// device and no stored data.
 pub(crate) async fn for_itself(
-    node: &Arc<dyn Node>,
+    node: &Arc<dyn LocalNode>,
     api: &ApiRequest,
 ) -> Result<response::Answer, ApiError> {
     let inside = api.path.strip_prefix("sys/").unwrap_or_default();
@@ -75,7 +75,7 @@ pub(super) fn caller_facts<'a>(
 }
 
 pub(super) fn system(
-    node: &Arc<dyn Node>,
+    node: &Arc<dyn LocalNode>,
     core: Option<Arc<Core>>,
     api: &ApiRequest,
     namespace: &Namespace,
@@ -99,7 +99,7 @@ pub(super) fn system(
 }
 
 pub(super) fn request<'a>(
-    node: &Arc<dyn Node>,
+    node: &Arc<dyn LocalNode>,
     api: &'a ApiRequest,
     mounts: &'a dyn strongroom_kit::Mounts,
 ) -> Request<'a> {

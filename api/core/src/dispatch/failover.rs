@@ -17,7 +17,7 @@ use super::{
 use crate::{
     message::{error::ApiError, headers::CONSISTENCY, hsm_outage},
     ports::{Role, SealFailover},
-    sys::{self, Node},
+    sys::{self, LocalNode},
 };
 
 /// Prefixes of the reads below `sys/` that describe the node that receives them.
@@ -68,7 +68,7 @@ pub(super) fn note_effects(row: &Row, has_progressed: bool) {
 }
 
 /// `NotLeader` in place of `error`, if the HSM has caused it and another attempt can succeed.
-pub(crate) async fn after(node: &dyn Node, api: &ApiRequest, error: ApiError) -> ApiError {
+pub(crate) async fn after(node: &dyn LocalNode, api: &ApiRequest, error: ApiError) -> ApiError {
     if !hsm_outage::take_retryable(&error) || is_node_local(api.operation, &api.path, &api.headers)
     {
         return error;
@@ -89,7 +89,7 @@ fn changes_other_system(row: &Row) -> bool {
     row.changes_other_system && row.has_effects
 }
 
-async fn step_aside(node: &dyn Node, api: &ApiRequest) -> SealFailover {
+async fn step_aside(node: &dyn LocalNode, api: &ApiRequest) -> SealFailover {
     match node.role() {
         Role::Leader => node.fail_over_seal(api.deadline).await,
         Role::Follower { .. } | Role::NoLeader => SealFailover::OtherLeader,

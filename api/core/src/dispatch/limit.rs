@@ -15,12 +15,12 @@ use crate::{
         core::Core,
         mounts::{Mount, MountRows, MountTable},
     },
-    sys::Node,
+    sys::LocalNode,
 };
 
 /// Refuses the request if it is too much for a quota. What the quota says goes into its label.
 pub(crate) async fn limit(
-    node: &Arc<dyn Node>,
+    node: &Arc<dyn LocalNode>,
     core: &Core,
     api: &ApiRequest,
     facts: Facts,
@@ -101,7 +101,7 @@ async fn current_mounts(core: &Core) -> Result<Arc<MountTable>, ApiError> {
 
 /// The role that a login is for.
 async fn role(
-    node: &Arc<dyn Node>,
+    node: &Arc<dyn LocalNode>,
     core: &Core,
     api: &ApiRequest,
     (mounts, mount, inside): (&MountTable, &Mount, &str),

@@ -55,14 +55,14 @@ use self::{
     route::Target,
     token_use::TokenUse,
 };
-use crate::{message::error::ApiError, state::core::Core, sys::Node};
+use crate::{message::error::ApiError, state::core::Core, sys::LocalNode};
 
 /// Takes a request through all stages on this node.
 ///
 /// # Errors
 /// `NotLeader` and `Overtaken` mean that nothing was written, and the request is to be executed again.
 pub(crate) async fn execute(
-    node: &Arc<dyn Node>,
+    node: &Arc<dyn LocalNode>,
     core: &Arc<Core>,
     api: &ApiRequest,
     mode: Mode<'_>,

@@ -12,7 +12,7 @@ use crate::{
         mounts::{AUTH, Mount, MountTable},
         namespaces::Namespace,
     },
-    sys::{self, Node, Table},
+    sys::{self, LocalNode, Table},
 };
 
 /// What is known of an endpoint before the request is carried out.
@@ -131,7 +131,7 @@ pub(super) struct Target<'a> {
 
 /// A request whose namespace and endpoint are known.
 pub(super) struct Routed<'a> {
-    pub(super) node: &'a Arc<dyn Node>,
+    pub(super) node: &'a Arc<dyn LocalNode>,
     pub(super) core: &'a Arc<Core>,
     pub(super) api: &'a ApiRequest,
     pub(super) mode: Mode<'a>,
@@ -185,7 +185,7 @@ impl Resolved {
     /// `NotLeader` if a follower cannot prepare its command.
     pub(super) fn route<'a>(
         &'a self,
-        node: &'a Arc<dyn Node>,
+        node: &'a Arc<dyn LocalNode>,
         core: &'a Arc<Core>,
         api: &'a ApiRequest,
         mode: Mode<'a>,

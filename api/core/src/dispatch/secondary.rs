@@ -17,7 +17,7 @@ use crate::{
     message::error::ApiError,
     ports::replication::{DISABLED_ON_SECONDARY, DrMode},
     state::{core::Core, rights::Caller, token},
-    sys::{self, Node},
+    sys::{self, LocalNode},
 };
 
 /// The request field that can carry the token instead of a header.
@@ -161,13 +161,13 @@ pub(super) fn refusal(routed: &Routed<'_>) -> Option<ApiError> {
 }
 
 /// Whether `token` is a DR operation token according to the keyring that this node uses.
-pub(crate) fn is_operation_token(node: &dyn Node, token: &str) -> bool {
+pub(crate) fn is_operation_token(node: &dyn LocalNode, token: &str) -> bool {
     node.dr().is_some_and(|dr| dr.is_operation_token(token))
 }
 
 /// The holder of `token`, if a secondary accepts it from `client`.
 pub(crate) async fn operator(
-    node: &dyn Node,
+    node: &dyn LocalNode,
     core: &Core,
     token: &str,
     client: IpAddr,

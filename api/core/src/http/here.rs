@@ -16,7 +16,7 @@ use crate::{
     dispatch::{self, ApiRequest, Mode},
     message::{error::ApiError, response::Answer},
     state::core::Core,
-    sys::Node,
+    sys::LocalNode,
 };
 
 /// What came of an attempt.
@@ -32,7 +32,7 @@ pub(super) enum Here {
 }
 
 /// Carries the write out if its endpoint says that any node can.
-pub(super) async fn attempt(node: &Arc<dyn Node>, core: &Arc<Core>, api: &ApiRequest) -> Here {
+pub(super) async fn attempt(node: &Arc<dyn LocalNode>, core: &Arc<Core>, api: &ApiRequest) -> Here {
     // Whoever makes the mistake hears of it from the leader.
     if api.path.ends_with('/') || api.wants_help {
         return Here::Leader;

@@ -46,7 +46,10 @@ impl Server {
             MetricsAccess::Nobody => Err(sys::unsupported()),
             MetricsAccess::Everybody if api.operation == Operation::Read => {
                 let accept = api.headers.get(header::ACCEPT);
-                Answer::of(&metrics::response(&*self.node, &api.fields, accept), "")
+                Answer::of(
+                    &metrics::response(self.node.diagnostics(), &api.fields, accept),
+                    "",
+                )
             }
             MetricsAccess::Everybody => Err(ApiError::UnsupportedOperation),
             MetricsAccess::Token => {

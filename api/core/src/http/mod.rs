@@ -75,7 +75,7 @@ use crate::{
         response::Answer,
     },
     ports::{BoxError, Stream},
-    sys::{self, Node},
+    sys::{self, LocalNode},
 };
 
 /// A request's body.
@@ -90,7 +90,7 @@ impl<B> RequestBody for B where
 }
 
 struct Server {
-    node: Arc<dyn Node>,
+    node: Arc<dyn LocalNode>,
     settings: HttpSettings,
     /// Requests come from a follower: they end here.
     from_follower: bool,
@@ -107,17 +107,17 @@ pub struct Service(Arc<Server>);
 impl Service {
     /// The API for clients.
     #[must_use]
-    pub fn for_clients(node: Arc<dyn Node>, settings: HttpSettings) -> Self {
+    pub fn client_api(node: Arc<dyn LocalNode>, settings: HttpSettings) -> Self {
         Self::new(node, settings, false)
     }
 
     /// The API for requests that a follower sent to this node as the leader.
     #[must_use]
-    pub fn for_followers(node: Arc<dyn Node>, settings: HttpSettings) -> Self {
+    pub fn follower_api(node: Arc<dyn LocalNode>, settings: HttpSettings) -> Self {
         Self::new(node, settings, true)
     }
 
-    fn new(node: Arc<dyn Node>, settings: HttpSettings, from_follower: bool) -> Self {
+    fn new(node: Arc<dyn LocalNode>, settings: HttpSettings, from_follower: bool) -> Self {
         let pages = pages::router(settings.has_console);
         Self(Arc::new(Server {
             pages,

@@ -76,10 +76,11 @@ impl Server {
         connection: &Connection,
     ) -> Result<Answer, ApiError> {
         let is_restore = head.operation == Operation::Write;
-        if is_restore && self.node.is_empty() {
+        if is_restore && self.node.snapshots().is_empty() {
             let api = self.without_body(head, None);
             let path = api.path.trim_start_matches("sys/");
-            let answer = snapshot::create_cluster(&*self.node, path, &api.fields, upload).await?;
+            let answer =
+                snapshot::create_cluster(self.node.snapshots(), path, &api.fields, upload).await?;
             return Answer::of(&answer, &api.request_id.to_string());
         }
         let until = hold(Instant::now() + self.settings.max_request_duration);

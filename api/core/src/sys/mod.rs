@@ -6,7 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod diagnostics;
 mod level;
 pub(crate) mod mounts;
-mod node;
+pub(crate) mod node;
 pub mod reference;
 mod replication;
 pub(crate) mod seal;
@@ -19,8 +19,8 @@ use std::sync::LazyLock;
 
 use strongroom_kit::{Endpoint, Endpoints};
 
-pub use self::node::Node;
 pub(crate) use self::{
+    node::LocalNode,
     system::{At, Made, Sys},
     table::Table,
     token::TokenRole,

@@ -9,7 +9,7 @@ use http::HeaderValue;
 use strongroom_kit::{Cx, Failure, Kept, Text, Transaction, encoding};
 use zeroize::Zeroizing;
 
-use super::Node;
+use super::LocalNode;
 use crate::{
     message::{
         response::{Answer, Wrapped},
@@ -29,7 +29,7 @@ use crate::{
 
 /// See the module's description.
 pub(crate) struct Sys {
-    pub(crate) node: Arc<dyn Node>,
+    pub(crate) node: Arc<dyn LocalNode>,
     /// `None` while the node is sealed; then only endpoints get here that every node answers for itself.
     pub(crate) unsealed: Option<Arc<Core>>,
     /// The request's.

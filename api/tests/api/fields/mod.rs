@@ -86,7 +86,7 @@ async fn an_mfa_enforcement_takes_only_types_of_auth_methods() {
 #[tokio::test]
 async fn alias_metadata_reaches_policy_templates() {
     let lab = Lab::new(1).await;
-    let core = strongroom_api::ports::Node::core(&*lab.nodes[0]).unwrap();
+    let core = strongroom_api::ports::LocalNode::core(&*lab.nodes[0]).unwrap();
     core.storage()
         .raise_feature_level(strongroom_kit::feature::MAX_LEVEL);
     lab.role(json!({ "token_policies": "kv,not-own", "alias_metadata": { "own": "a" } }))
@@ -115,7 +115,7 @@ async fn an_alias_keeps_its_external_id_from_feature_level_2() {
         .ask(0, "PUT identity/entity-alias", &lab.root, alias.clone())
         .await;
     assert!(early.error().contains("needs feature level 2"), "{early:?}");
-    strongroom_api::ports::Node::core(&*lab.nodes[0])
+    strongroom_api::ports::LocalNode::core(&*lab.nodes[0])
         .unwrap()
         .storage()
         .raise_feature_level(2);

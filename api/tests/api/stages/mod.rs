@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use http::{HeaderName, Request};
 use serde_json::{Value, json};
-use strongroom_api::ports::Node as _;
+use strongroom_api::ports::LocalNode as _;
 use strongroom_kit::feature::MAX_LEVEL;
 use tempfile::TempDir;
 

@@ -35,7 +35,7 @@ async fn with_role(nodes: usize) -> Lab {
 }
 
 async fn send_over(lab: &Lab, node: usize, request: Request<Bytes>, over: &Connection) -> String {
-    let service = Service::for_clients(lab.nodes[node].port(), settings());
+    let service = Service::client_api(lab.nodes[node].port(), settings());
     let response = service.answer(request.map(Full::new), over).await;
     let body = response.into_body().collect().await.unwrap().to_bytes();
     String::from_utf8(body.to_vec()).unwrap()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::HeaderValue;
 use serde_json::{Value, json};
-use strongroom_api::{Broom, ports::Node as _};
+use strongroom_api::{Broom, ports::LocalNode as _};
 
 use super::{Answer, Cluster, TestNode, request};
 

@@ -33,12 +33,15 @@ use strongroom_api::{
         AnswerRequest, AutopilotServer, AutopilotState, AutopilotUpgrade, Barrier, BarrierError,
         Challenge, ChallengeRequest, Child, ClusterError, ClusterKeys, Committed, Expect,
         ForwardError, InitError, InitRequest, InitResult, JoinError, JoinGrant, JoinRequest,
-        KeyStatus, KeysInUse, LeaderStatus, Member, MetricsFormat, MonitorFormat, NewShares, Node,
-        PeerChange, Remembered, Role, SealKeyStatus, SealStatus, SealWrap, Sharing, SnapshotError,
-        Store, StoreError, StoredBatch, Stream, UnsealTrial, Versioned, Visit, Vitals, Watch,
+        KeyStatus, KeysInUse, LeaderStatus, LocalNode, Member, MetricsFormat, MonitorFormat,
+        NewShares, NodeCluster, NodeDiagnostics, NodeHealth, NodeKeyManagement, NodeLifecycle,
+        NodeShares, NodeSnapshots, PeerChange, Remembered, Role, SealKeyStatus, SealStatus,
+        SealWrap, Sharing, SnapshotError, Store, StoreError, StoredBatch, Stream, UnsealTrial,
+        Versioned, Visit, Vitals, Watch,
         replication::{DrReplication, DrRole},
     },
     request_id::RequestId,
+    restore::{RestoreOptions, SnapshotReport},
     storage::StorageError,
 };
 use tokio::sync::Notify;
@@ -835,12 +838,12 @@ impl TestNode {
 
     /// Sends one request to the node's client port.
     pub(crate) async fn send(self: &Arc<Self>, request: Request<Bytes>) -> Answer {
-        let service = Service::for_clients(self.port(), self.cluster.settings());
+        let service = Service::client_api(self.port(), self.cluster.settings());
         Answer::of(&service, request).await
     }
 
-    pub(crate) fn port(self: &Arc<Self>) -> Arc<dyn Node> {
-        Arc::clone(self) as Arc<dyn Node>
+    pub(crate) fn port(self: &Arc<Self>) -> Arc<dyn LocalNode> {
+        Arc::clone(self) as Arc<dyn LocalNode>
     }
 }
 
@@ -855,18 +858,7 @@ pub(crate) fn settings() -> HttpSettings {
 }
 
 #[async_trait]
-impl Node for TestNode {
-    fn value_header(&self, stored: &[u8]) -> strongroom_api::ports::ValueHeader {
-        seal_report::header(stored)
-    }
-
-    async fn seal_inventory(
-        &self,
-        _attributes_until: Option<Instant>,
-    ) -> Result<strongroom_api::ports::SealInventory, StorageError> {
-        Ok(seal_report::inventory(&self.cluster))
-    }
-
+impl LocalNode for TestNode {
     fn core(&self) -> Option<Arc<Core>> {
         let serves = self.initialized.load(Ordering::SeqCst) && !self.sealed.load(Ordering::SeqCst);
         serves.then(|| Arc::clone(&self.core))
@@ -887,10 +879,6 @@ impl Node for TestNode {
             },
             None => Role::NoLeader,
         }
-    }
-
-    async fn is_initialized(&self) -> Option<bool> {
-        Some(self.initialized.load(Ordering::SeqCst))
     }
 
     fn seal_status(&self) -> SealStatus {
@@ -920,21 +908,55 @@ impl Node for TestNode {
         }
     }
 
-    fn leader_status(&self) -> LeaderStatus {
-        let is_self = self.role() == Role::Leader;
-        LeaderStatus {
-            ha_enabled: true,
-            is_self,
-            active_time: is_self.then(|| "2026-11-23T17:40:35Z".to_owned()),
-            leader_address: "https://10.0.0.0:8200".to_owned(),
-            leader_cluster_address: "https://10.0.0.0:8201".to_owned(),
-            performance_standby: false,
-            performance_standby_last_remote_wal: 0,
-            raft_committed_index: 30,
-            raft_applied_index: 30,
+    async fn forward(
+        &self,
+        request: Request<Bytes>,
+        deadline: Instant,
+    ) -> Result<Response<Bytes>, ForwardError> {
+        self.cluster.forwards.fetch_add(1, Ordering::SeqCst);
+        let leader = loop {
+            if let Some(leader) = *self.cluster.leader.lock().unwrap() {
+                break leader;
+            }
+            if Instant::now() >= deadline {
+                return Err(ForwardError::NoLeader);
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        };
+        let node = self.cluster.nodes.lock().unwrap()[leader]
+            .upgrade()
+            .unwrap();
+        let service = Service::follower_api(node, self.cluster.settings());
+        let answer = Answer::of(&service, request).await;
+        let lost = &self.cluster.lost_answers;
+        if lost.load(Ordering::SeqCst) > 0 {
+            lost.fetch_sub(1, Ordering::SeqCst);
+            return Err(ForwardError::Unknown("connection reset".to_owned()));
         }
+        Ok(answer.into_http())
     }
 
+    async fn core_soon(&self, _until: Instant) -> Option<Arc<Core>> {
+        self.core()
+    }
+
+    async fn forward_stream(
+        &self,
+        request: Request<Stream>,
+        until: Instant,
+    ) -> Result<Response<Bytes>, ForwardError> {
+        let (head, body) = request.into_parts();
+        let body = body.collect().await.unwrap().to_bytes();
+        self.forward(Request::from_parts(head, body), until).await
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.cluster.now_ms()
+    }
+}
+
+#[async_trait]
+impl NodeCluster for TestNode {
     fn members(&self) -> (Vec<Member>, u64) {
         let member = |id: usize| Member {
             name: format!("n{id}"),
@@ -956,14 +978,6 @@ impl Node for TestNode {
         ((0..count).map(member).collect(), 4)
     }
 
-    fn vitals(&self) -> Vitals {
-        Vitals {
-            name: format!("n{}", self.id),
-            unsealed: self.core().is_some(),
-            ..Vitals::default()
-        }
-    }
-
     async fn ask_member(
         &self,
         name: &str,
@@ -974,7 +988,7 @@ impl Node for TestNode {
         let mut nodes = nodes.into_iter().filter_map(|node| node.upgrade());
         let node = nodes.find(|node| format!("n{}", node.id) == name);
         let node = node.ok_or_else(|| ForwardError::NotSent(format!("{name} is not running")))?;
-        let service = Service::for_followers(node, self.cluster.settings());
+        let service = Service::follower_api(node, self.cluster.settings());
         Ok(Answer::of(&service, request).await.into_http())
     }
 
@@ -1040,26 +1054,21 @@ impl Node for TestNode {
         changes.push(format!("n{}: min_quorum {}", self.id, config.min_quorum));
     }
 
-    async fn init(&self, request: InitRequest) -> Result<InitResult, InitError> {
-        self.initialized.store(true, Ordering::SeqCst);
-        let share = |number: u32| Zeroizing::new(vec![u8::try_from(number).unwrap(); 33]);
-        Ok(InitResult {
-            break_glass_keys: Vec::new(),
-            recovery_keys: (1..=request.recovery_shares.unwrap()).map(share).collect(),
-            root_token: Zeroizing::new("hvs.aaaaaaaaaaaaaaaaaaaaaaaa".to_owned()),
+    async fn join_challenge(&self, request: ChallengeRequest) -> Result<Challenge, JoinError> {
+        Ok(Challenge {
+            challenge: "Y2hhbGxlbmdl".to_owned(),
+            nonce: format!("for {}", request.server_id),
+            seal_config: Value::Null,
         })
     }
 
-    fn unseal_trial(&self) -> Option<UnsealTrial> {
-        let is_away = self.cluster.hsm_away.load(Ordering::SeqCst);
-        Some(UnsealTrial {
-            why: is_away.then(|| "the HSM is away".to_owned()),
-            since_ms: NOW_MS,
-            tried_ms: NOW_MS + 1000,
-            seals: Vec::new(),
-        })
+    async fn join_answer(&self, _request: AnswerRequest) -> Result<JoinGrant, JoinError> {
+        Err(JoinError::Refused("the proof does not fit".to_owned()))
     }
+}
 
+#[async_trait]
+impl NodeShares for TestNode {
     /// Those that `init` gives out are right, until there are others.
     async fn is_recovery_key(&self, shares: &[Zeroizing<Vec<u8>>]) -> Result<bool, StorageError> {
         TestWrap(Arc::clone(&self.cluster)).hsm()?;
@@ -1112,6 +1121,20 @@ impl Node for TestNode {
         let mut changes = self.cluster.changes.lock().unwrap();
         changes.push(format!("n{}: new root key", self.id));
         Ok(())
+    }
+}
+
+#[async_trait]
+impl NodeKeyManagement for TestNode {
+    fn value_header(&self, stored: &[u8]) -> strongroom_api::ports::ValueHeader {
+        seal_report::header(stored)
+    }
+
+    async fn seal_inventory(
+        &self,
+        _attributes_until: Option<Instant>,
+    ) -> Result<strongroom_api::ports::SealInventory, StorageError> {
+        Ok(seal_report::inventory(&self.cluster))
     }
 
     async fn rotate_barrier_key(
@@ -1179,92 +1202,99 @@ impl Node for TestNode {
             ..ClusterKeys::default()
         })
     }
+}
+
+#[async_trait]
+impl NodeLifecycle for TestNode {
+    async fn is_initialized(&self) -> Option<bool> {
+        Some(self.initialized.load(Ordering::SeqCst))
+    }
+
+    async fn init(&self, request: InitRequest) -> Result<InitResult, InitError> {
+        self.initialized.store(true, Ordering::SeqCst);
+        let share = |number: u32| Zeroizing::new(vec![u8::try_from(number).unwrap(); 33]);
+        Ok(InitResult {
+            break_glass_keys: Vec::new(),
+            recovery_keys: (1..=request.recovery_shares.unwrap()).map(share).collect(),
+            root_token: Zeroizing::new("hvs.aaaaaaaaaaaaaaaaaaaaaaaa".to_owned()),
+        })
+    }
 
     async fn join(&self, _request: JoinRequest) -> Result<bool, JoinError> {
         Ok(true)
     }
 
-    async fn join_challenge(&self, request: ChallengeRequest) -> Result<Challenge, JoinError> {
-        Ok(Challenge {
-            challenge: "Y2hhbGxlbmdl".to_owned(),
-            nonce: format!("for {}", request.server_id),
-            seal_config: Value::Null,
-        })
+    async fn seal(&self) -> Result<(), ClusterError> {
+        self.sealed.store(true, Ordering::SeqCst);
+        Ok(())
     }
+}
 
-    async fn join_answer(&self, _request: AnswerRequest) -> Result<JoinGrant, JoinError> {
-        Err(JoinError::Refused("the proof does not fit".to_owned()))
-    }
-
-    async fn forward(
-        &self,
-        request: Request<Bytes>,
-        deadline: Instant,
-    ) -> Result<Response<Bytes>, ForwardError> {
-        self.cluster.forwards.fetch_add(1, Ordering::SeqCst);
-        let leader = loop {
-            if let Some(leader) = *self.cluster.leader.lock().unwrap() {
-                break leader;
-            }
-            if Instant::now() >= deadline {
-                return Err(ForwardError::NoLeader);
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        };
-        let node = self.cluster.nodes.lock().unwrap()[leader]
-            .upgrade()
-            .unwrap();
-        let service = Service::for_followers(node, self.cluster.settings());
-        let answer = Answer::of(&service, request).await;
-        let lost = &self.cluster.lost_answers;
-        if lost.load(Ordering::SeqCst) > 0 {
-            lost.fetch_sub(1, Ordering::SeqCst);
-            return Err(ForwardError::Unknown("connection reset".to_owned()));
-        }
-        Ok(answer.into_http())
-    }
-
-    fn metrics(&self, format: MetricsFormat) -> Option<String> {
-        match format {
-            MetricsFormat::Json => Some("{}".to_owned()),
-            MetricsFormat::Prometheus => Some("metrics\n".to_owned()),
-        }
-    }
-
-    async fn core_soon(&self, _until: Instant) -> Option<Arc<Core>> {
-        self.core()
-    }
-
+#[async_trait]
+impl NodeSnapshots for TestNode {
     async fn snapshot(&self) -> Result<Stream, SnapshotError> {
         Ok(Stream::new(format!("the state of node {}", self.id)))
     }
 
-    async fn create_cluster(&self, file: Stream, force: bool) -> Result<(), SnapshotError> {
-        assert!(!self.initialized.load(Ordering::SeqCst));
-        self.restore(file, force).await
-    }
-
-    async fn restore(&self, file: Stream, force: bool) -> Result<(), SnapshotError> {
+    async fn restore_with(
+        &self,
+        file: Stream,
+        options: RestoreOptions,
+    ) -> Result<SnapshotReport, SnapshotError> {
+        if options.verify_only {
+            let why = "this node cannot verify snapshots";
+            return Err(SnapshotError::Unavailable(why.to_owned()));
+        }
+        assert!(!options.creates_cluster || self.is_empty());
         let file = file.collect().await.unwrap().to_bytes();
         let mut restored = self.cluster.restored.lock().unwrap();
         if file.is_empty() {
             return Err(SnapshotError::BadSnapshot("it is empty".to_owned()));
         }
-        if !force && file.starts_with(b"other seal") {
+        if !options.force && file.starts_with(b"other seal") {
             return Err(SnapshotError::OtherSeal);
         }
         restored.push((self.id, file.len()));
-        Ok(())
+        Ok(SnapshotReport::default())
     }
 
-    async fn forward_stream(
-        &self,
-        request: Request<Stream>,
-        until: Instant,
-    ) -> Result<Response<Bytes>, ForwardError> {
-        let (head, body) = request.into_parts();
-        let body = body.collect().await.unwrap().to_bytes();
-        self.forward(Request::from_parts(head, body), until).await
+    fn is_empty(&self) -> bool {
+        !self.initialized.load(Ordering::SeqCst)
+    }
+}
+
+impl NodeHealth for TestNode {
+    fn leader_status(&self) -> LeaderStatus {
+        let is_self = self.role() == Role::Leader;
+        LeaderStatus {
+            ha_enabled: true,
+            is_self,
+            active_time: is_self.then(|| "2026-11-23T17:40:35Z".to_owned()),
+            leader_address: "https://10.0.0.0:8200".to_owned(),
+            leader_cluster_address: "https://10.0.0.0:8201".to_owned(),
+            performance_standby: false,
+            performance_standby_last_remote_wal: 0,
+            raft_committed_index: 30,
+            raft_applied_index: 30,
+        }
+    }
+
+    fn vitals(&self) -> Vitals {
+        Vitals {
+            name: format!("n{}", self.id),
+            unsealed: self.core().is_some(),
+            ..Vitals::default()
+        }
+    }
+
+    fn unseal_trial(&self) -> Option<UnsealTrial> {
+        let is_away = self.cluster.hsm_away.load(Ordering::SeqCst);
+        Some(UnsealTrial {
+            why: is_away.then(|| "the HSM is away".to_owned()),
+            since_ms: NOW_MS,
+            tried_ms: NOW_MS + 1000,
+            seals: Vec::new(),
+        })
     }
 
     fn is_leaving(&self) -> bool {
@@ -1274,14 +1304,14 @@ impl Node for TestNode {
     fn has_leader(&self) -> bool {
         !self.cut_off.load(Ordering::SeqCst)
     }
+}
 
-    fn now_ms(&self) -> u64 {
-        self.cluster.now_ms()
-    }
-
-    async fn seal(&self) -> Result<(), ClusterError> {
-        self.sealed.store(true, Ordering::SeqCst);
-        Ok(())
+impl NodeDiagnostics for TestNode {
+    fn metrics(&self, format: MetricsFormat) -> Option<String> {
+        match format {
+            MetricsFormat::Json => Some("{}".to_owned()),
+            MetricsFormat::Prometheus => Some("metrics\n".to_owned()),
+        }
     }
 
     fn configuration(&self) -> Map<String, Value> {

@@ -34,7 +34,7 @@ fn holds(found: &Value, wanted: &Value) -> bool {
 /// With time for passwords, which take long where nothing is optimised.
 async fn send(node: &Arc<TestNode>, method: &str, path: &str, token: &str, body: &str) -> Answer {
     let settings = strongroom_api::HttpSettings::default();
-    let service = strongroom_api::Service::for_clients(node.port(), settings);
+    let service = strongroom_api::Service::client_api(node.port(), settings);
     Answer::of(&service, request(method, path, token, body)).await
 }
 
@@ -330,7 +330,7 @@ async fn versions_are_written_down_when_they_lead() {
     let (cluster, nodes, token) = Cluster::start(1).await;
     let list = || nodes[0].send(request("LIST", "sys/version-history", &token, ""));
     assert_eq!(list().await.json()["data"]["keys"], json!([]));
-    let core = strongroom_api::ports::Node::core(&*nodes[0]).unwrap();
+    let core = strongroom_api::ports::LocalNode::core(&*nodes[0]).unwrap();
     let mut broom = Broom::default();
     for _ in 0..2 {
         broom.sweep(&core, NOW_MS).await.unwrap();

@@ -57,7 +57,7 @@ async fn each_node_streams_its_own_log_at_the_requested_level() {
 #[tokio::test]
 async fn a_forwarded_request_gets_no_stream() {
     let lab = Lab::new(1).await;
-    let service = Service::for_followers(lab.nodes[0].port(), lab.cluster.settings());
+    let service = Service::follower_api(lab.nodes[0].port(), lab.cluster.settings());
     let response = Answer::of(&service, request("GET", "sys/monitor", &lab.root, "")).await;
     assert!(
         response.error().contains("cannot be forwarded"),
@@ -75,7 +75,7 @@ async fn assert_ends_after(change: impl AsyncFnOnce(&Lab, &str)) {
     let token = lab.token(json!({ "policies": ["log"] })).await;
     let (log, lines) = mpsc::channel(1);
     *lab.nodes[0].log.lock().unwrap() = Some(lines);
-    let service = Service::for_clients(lab.nodes[0].port(), lab.cluster.settings());
+    let service = Service::client_api(lab.nodes[0].port(), lab.cluster.settings());
     let request = request("GET", "sys/monitor", &token, "").map(Full::new);
     let mut body = Box::pin(service.answer(request, &here())).await.into_body();
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::HeaderValue;
 use serde_json::{Value, json};
-use strongroom_api::{Broom, HttpSettings, Service, ports::Node as _, reference::parts};
+use strongroom_api::{Broom, HttpSettings, Service, ports::LocalNode as _, reference::parts};
 use strongroom_kit::{Operation, Where, Who};
 
 use super::{
@@ -56,7 +56,7 @@ async fn admin(lab: &Lab, namespace: &str) -> String {
 /// With all the time that a busy machine needs.
 async fn send(node: &Arc<TestNode>, asked: http::Request<bytes::Bytes>) -> Answer {
     Answer::of(
-        &Service::for_clients(node.port(), HttpSettings::default()),
+        &Service::client_api(node.port(), HttpSettings::default()),
         asked,
     )
     .await

@@ -56,7 +56,7 @@ async fn generate(lab: &Lab, method: &str, step: &str, body: &str) -> Answer {
         },
         ..settings()
     };
-    let service = Service::for_clients(lab.nodes[1].port(), settings);
+    let service = Service::client_api(lab.nodes[1].port(), settings);
     let path = format!("sys/replication/dr/secondary/generate-operation-token/{step}");
     Answer::of(&service, request(method, &path, "", body)).await
 }

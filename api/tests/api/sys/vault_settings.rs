@@ -1,7 +1,7 @@
 //! Settings of mounts, quotas and password policies that are stored from feature level 2 on.
 
 use serde_json::{Value, json};
-use strongroom_api::ports::Node as _;
+use strongroom_api::ports::LocalNode as _;
 
 use super::check;
 use crate::support::lab::{Lab, may};

@@ -43,7 +43,7 @@ impl Server {
     pub(crate) async fn strongroom() -> Self {
         let (cluster, nodes, root_token) = Cluster::start(1).await;
         let backend = Backend::Strongroom {
-            service: Service::for_clients(nodes[0].port(), cluster.settings()),
+            service: Service::client_api(nodes[0].port(), cluster.settings()),
             _nodes: nodes,
         };
         Self {

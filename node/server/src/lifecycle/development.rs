@@ -68,7 +68,7 @@ async fn mount_secret(shared: &Arc<Shared>, token: &str, version: &str) -> Resul
         limits: shared.limits.clone(),
         ..HttpSettings::default()
     };
-    let api = Service::for_clients(Arc::new(NodePort(Arc::clone(shared))), settings);
+    let api = Service::client_api(Arc::new(NodePort(Arc::clone(shared))), settings);
     let mount = json!({
         "type": "kv",
         "description": "key/value secret storage",

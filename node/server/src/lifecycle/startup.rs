@@ -164,7 +164,7 @@ pub(crate) async fn start(
         saves: Arc::new(Semaphore::new(save::AT_ONCE)),
     });
     let node = Arc::new(NodePort(Arc::clone(shared)));
-    let service = Service::for_followers(node, forwarded_settings(config, &shared.limits));
+    let service = Service::follower_api(node, forwarded_settings(config, &shared.limits));
     let calls = member_calls::handler(Arc::clone(shared));
     tokio::spawn(forward::serve(incoming, service, calls));
     let serve = serving::keep(Arc::clone(shared), Arc::clone(&running), keyring);

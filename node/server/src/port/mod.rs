@@ -25,9 +25,10 @@ use strongroom_core::{
     ports::{
         AnswerRequest, AutopilotState, Challenge, ChallengeRequest, ClusterError, ClusterKeys,
         ForwardError, InitError, InitRequest, InitResult, JoinError, JoinGrant, JoinRequest,
-        LeaderStatus, Member, MetricsFormat, MonitorFormat, NewShares, Node, PeerChange, Role,
-        SealFailover, SealStatus, Sharing, SnapshotError, StoreError, StoredBatch, Stream,
-        UnsealError, UnsealStep, UnsealTrial, Vitals,
+        LeaderStatus, LocalNode, Member, MetricsFormat, MonitorFormat, NewShares, NodeCluster,
+        NodeDiagnostics, NodeHealth, NodeKeyManagement, NodeLifecycle, NodeShares, NodeSnapshots,
+        PeerChange, Role, SealFailover, SealStatus, Sharing, SnapshotError, StoreError,
+        StoredBatch, Stream, UnsealError, UnsealStep, UnsealTrial, Vitals,
     },
     request_id::RequestId,
     restore::{RestoreOptions, SnapshotReport},
@@ -52,11 +53,11 @@ use crate::{
     unsealed::{autopilot, restore, save::Snapshot, stop, unseal_trial},
 };
 
-/// [`Node`] on the shared state.
+/// [`LocalNode`] and its parts on the shared state.
 pub(crate) struct NodePort(pub(crate) Arc<Shared>);
 
 #[async_trait]
-impl Node for NodePort {
+impl LocalNode for NodePort {
     fn core(&self) -> Option<Arc<Core>> {
         self.0.running().and_then(|running| running.core())
     }
@@ -107,30 +108,6 @@ impl Node for NodePort {
         }
     }
 
-    async fn is_initialized(&self) -> Option<bool> {
-        let known = async {
-            loop {
-                let changed = self.0.changed.notified();
-                match &**self.0.phase.load() {
-                    Phase::Starting => {}
-                    Phase::Uninitialized { .. } => return false,
-                    Phase::Joining { .. }
-                    | Phase::Sealed { .. }
-                    | Phase::Unsealed(_)
-                    | Phase::Removed { .. } => {
-                        return true;
-                    }
-                }
-                changed.await;
-            }
-        };
-        tokio::select! {
-            biased;
-            known = tokio::time::timeout(KNOWN_WITHIN, known) => known.ok(),
-            () = self.0.stop.cancelled() => None,
-        }
-    }
-
     fn seal_status(&self) -> SealStatus {
         let phase = self.0.phase.load();
         let recovery = match &**phase {
@@ -178,31 +155,62 @@ impl Node for NodePort {
         }
     }
 
-    fn leader_status(&self) -> LeaderStatus {
-        let status = self.0.running().map(|running| running.raft.status());
-        let leader = status.as_ref().and_then(|status| {
-            let id = status.leader?;
-            status.members.iter().find(|member| member.raft_id == id)
-        });
-        let is_self = status.as_ref().is_some_and(|s| s.is_ready_leader);
-        LeaderStatus {
-            ha_enabled: true,
-            is_self,
-            active_time: status
-                .as_ref()
-                .filter(|_| is_self)
-                .and_then(|s| s.leader_since_ms)
-                .map(clock::rfc3339),
-            leader_address: leader.map_or_else(String::new, |m| m.info.api_addr.clone()),
-            leader_cluster_address: leader
-                .map_or_else(String::new, |m| format!("https://{}", m.info.cluster_addr)),
-            performance_standby: false,
-            performance_standby_last_remote_wal: 0,
-            raft_committed_index: status.as_ref().map_or(0, |s| s.committed),
-            raft_applied_index: status.as_ref().map_or(0, |s| s.applied),
+    fn strict_policies(&self) -> Option<bool> {
+        // Unlike the active level, the recorded one does not fall when an older snapshot is restored.
+        let was_finalized = || {
+            let level = self.0.running()?.raft.recorded_level();
+            (level >= strongroom_kit::Feature::StrictPolicies.level()).then_some(true)
+        };
+        self.0.config.strict_policies.or_else(was_finalized)
+    }
+
+    async fn forward(
+        &self,
+        request: http::Request<Bytes>,
+        deadline: Instant,
+    ) -> Result<http::Response<Bytes>, ForwardError> {
+        match self.0.running() {
+            Some(running) => running.forwarder.forward(request, deadline).await,
+            None => Err(ForwardError::NotSent("this node is sealed".to_owned())),
         }
     }
 
+    async fn forward_stream(
+        &self,
+        request: http::Request<Stream>,
+        until: Instant,
+    ) -> Result<http::Response<Bytes>, ForwardError> {
+        match self.0.running() {
+            Some(running) => running.forwarder.forward_stream(request, until).await,
+            None => Err(ForwardError::NotSent("this node is sealed".to_owned())),
+        }
+    }
+
+    fn falls_behind(&self) -> bool {
+        self.0.running().is_some_and(|running| {
+            running.raft.falls_behind() || running.keys_are_old.load(Ordering::Relaxed)
+        })
+    }
+
+    fn has_lost_seal(&self) -> bool {
+        let running = self.0.running();
+        running.is_some_and(|running| running.seal_failover.is_lost())
+    }
+
+    async fn fail_over_seal(&self, deadline: Instant) -> SealFailover {
+        match self.0.running() {
+            Some(running) => running.seal_failover.request(deadline).await,
+            None => SealFailover::OtherLeader,
+        }
+    }
+
+    fn now_ms(&self) -> u64 {
+        clock::now_ms()
+    }
+}
+
+#[async_trait]
+impl NodeCluster for NodePort {
     fn members(&self) -> (Vec<Member>, u64) {
         let Some(running) = self.0.running() else {
             return (Vec::new(), 0);
@@ -227,10 +235,6 @@ impl Node for NodePort {
         (members.collect(), status.membership_index)
     }
 
-    fn vitals(&self) -> Vitals {
-        vitals::vitals(&self.0)
-    }
-
     async fn feature_levels(&self) -> Result<FeatureLevels, ClusterError> {
         let running = self.0.running().ok_or(ClusterError::NotLeader)?;
         feature_level::status(&running).await
@@ -248,32 +252,6 @@ impl Node for NodePort {
         raised.map_err(|error| ClusterError::Failed(chain(&error)))?
     }
 
-    fn backup_health(&self) -> Option<strongroom_core::backup::Health> {
-        self.0.running()?.backup_health.load().as_deref().copied()
-    }
-
-    fn timeline(&self) -> Option<String> {
-        Some(hex::encode(self.0.running()?.raft.state().timeline()))
-    }
-
-    fn schedule_timeline(&self) -> Option<String> {
-        let running = self.0.running()?;
-        Some(crate::unsealed::auto::timeline(&running))
-    }
-
-    fn strict_policies(&self) -> Option<bool> {
-        // Unlike the active level, the recorded one does not fall when an older snapshot is restored.
-        let was_finalized = || {
-            let level = self.0.running()?.raft.recorded_level();
-            (level >= strongroom_kit::Feature::StrictPolicies.level()).then_some(true)
-        };
-        self.0.config.strict_policies.or_else(was_finalized)
-    }
-
-    fn storage_damage(&self) -> Option<String> {
-        Some(self.0.running()?.raft.damage()?.to_string())
-    }
-
     async fn verify_storage(
         &self,
         throttle: bool,
@@ -281,13 +259,6 @@ impl Node for NodePort {
     ) -> Result<Verification, ClusterError> {
         let running = self.0.running().ok_or(ClusterError::NotLeader)?;
         Ok(integrity::verify(&running.raft, throttle, deadline).await)
-    }
-
-    async fn awaits_promotion(&self) -> bool {
-        match self.0.running() {
-            Some(running) => !running.readiness.check(&running.raft).await,
-            None => false,
-        }
     }
 
     async fn ask_member(
@@ -336,10 +307,49 @@ impl Node for NodePort {
         }
     }
 
-    async fn init(&self, request: InitRequest) -> Result<InitResult, InitError> {
-        self.0.init(request, None).await
+    async fn join_challenge(&self, request: ChallengeRequest) -> Result<Challenge, JoinError> {
+        let running = self.leading()?;
+        join::check_name(&request.server_id)?;
+        let (term, bundle) = (running.raft.role().term, running.bundle.load_full());
+        // After a restore of a lower level, the log still holds commands of the recorded one.
+        let level = bundle.config.level().max(running.raft.recorded_level());
+        let config = bundle.config.at_level(level);
+        let challenge = running
+            .gate
+            .challenge(&self.0.hsm, &config, term, &request.server_id);
+        challenge.await
     }
 
+    async fn join_answer(&self, request: AnswerRequest) -> Result<JoinGrant, JoinError> {
+        let running = self.leading()?;
+        join::check_name(&request.server_id)?;
+        let proved = running.gate.verify(running.raft.role().term, &request)?;
+        let _admitting = running.admissions.try_read().map_err(|_| {
+            JoinError::Unavailable(
+                "the feature level is being raised, or a snapshot is being restored; try again"
+                    .to_owned(),
+            )
+        })?;
+        // The joiner supports the level of its challenge, and perhaps no higher one.
+        let check_level = || match Rows::read(&running).and_then(|rows| rows.config()) {
+            Ok(config) if config.level() <= proved.feature_level() => Ok(()),
+            Ok(_) => Err(JoinError::Unavailable(
+                "the feature level has changed; request a new challenge".to_owned(),
+            )),
+            Err(why) => Err(JoinError::Unavailable(why)),
+        };
+        check_level()?;
+        let bundle = running.bundle.load_full();
+        let mut grant = join::admit(&running.raft, &bundle, &running.cluster_id, &request).await?;
+        // A change of the level that had timed out may have been committed first.
+        check_level()?;
+        proved.prove(&request.answer, &mut grant);
+        Ok(grant)
+    }
+}
+
+#[async_trait]
+impl NodeShares for NodePort {
     async fn is_recovery_key(&self, shares: &[Zeroizing<Vec<u8>>]) -> Result<bool, StorageError> {
         let running = self.0.running().ok_or(StoreError::Superseded)?;
         recovery::is_key(&self.0.hsm, &running, shares).await
@@ -384,15 +394,10 @@ impl Node for NodePort {
         let running = self.0.running().ok_or(StoreError::Superseded)?;
         recovery::rotate_root_key(&self.0.hsm, &running, request, deadline).await
     }
+}
 
-    fn lacks_unseal_keys(&self) -> bool {
-        unseal::lacks_keys(&self.0) || self.0.restorer.unseal_keys.progress().is_some()
-    }
-
-    async fn unseal(&self, step: UnsealStep) -> Result<(), UnsealError> {
-        unseal::step(&self.0, step).await
-    }
-
+#[async_trait]
+impl NodeKeyManagement for NodePort {
     async fn rotate_barrier_key(
         &self,
         request: &RequestId,
@@ -457,6 +462,45 @@ impl Node for NodePort {
         let running = self.0.running().ok_or(ClusterError::NotLeader)?;
         key_agreement::cancel(&self.0, &running).await
     }
+}
+
+#[async_trait]
+impl NodeLifecycle for NodePort {
+    async fn is_initialized(&self) -> Option<bool> {
+        let known = async {
+            loop {
+                let changed = self.0.changed.notified();
+                match &**self.0.phase.load() {
+                    Phase::Starting => {}
+                    Phase::Uninitialized { .. } => return false,
+                    Phase::Joining { .. }
+                    | Phase::Sealed { .. }
+                    | Phase::Unsealed(_)
+                    | Phase::Removed { .. } => {
+                        return true;
+                    }
+                }
+                changed.await;
+            }
+        };
+        tokio::select! {
+            biased;
+            known = tokio::time::timeout(KNOWN_WITHIN, known) => known.ok(),
+            () = self.0.stop.cancelled() => None,
+        }
+    }
+
+    async fn init(&self, request: InitRequest) -> Result<InitResult, InitError> {
+        self.0.init(request, None).await
+    }
+
+    fn lacks_unseal_keys(&self) -> bool {
+        unseal::lacks_keys(&self.0) || self.0.restorer.unseal_keys.progress().is_some()
+    }
+
+    async fn unseal(&self, step: UnsealStep) -> Result<(), UnsealError> {
+        unseal::step(&self.0, step).await
+    }
 
     async fn join(&self, request: JoinRequest) -> Result<bool, JoinError> {
         if matches!(&**self.0.phase.load(), Phase::Removed { .. }) {
@@ -478,88 +522,41 @@ impl Node for NodePort {
             .unwrap_or_else(|_| Err(JoinError::Failed("the node is shutting down".to_owned())))
     }
 
-    async fn join_challenge(&self, request: ChallengeRequest) -> Result<Challenge, JoinError> {
-        let running = self.leading()?;
-        join::check_name(&request.server_id)?;
-        let (term, bundle) = (running.raft.role().term, running.bundle.load_full());
-        // After a restore of a lower level, the log still holds commands of the recorded one.
-        let level = bundle.config.level().max(running.raft.recorded_level());
-        let config = bundle.config.at_level(level);
-        let challenge = running
-            .gate
-            .challenge(&self.0.hsm, &config, term, &request.server_id);
-        challenge.await
+    fn initializing(&self) -> Option<String> {
+        self.0.founding.load().as_deref().cloned()
     }
 
-    async fn join_answer(&self, request: AnswerRequest) -> Result<JoinGrant, JoinError> {
-        let running = self.leading()?;
-        join::check_name(&request.server_id)?;
-        let proved = running.gate.verify(running.raft.role().term, &request)?;
-        let _admitting = running.admissions.try_read().map_err(|_| {
-            JoinError::Unavailable(
-                "the feature level is being raised, or a snapshot is being restored; try again"
-                    .to_owned(),
-            )
-        })?;
-        // The joiner supports the level of its challenge, and perhaps no higher one.
-        let check_level = || match Rows::read(&running).and_then(|rows| rows.config()) {
-            Ok(config) if config.level() <= proved.feature_level() => Ok(()),
-            Ok(_) => Err(JoinError::Unavailable(
-                "the feature level has changed; request a new challenge".to_owned(),
-            )),
-            Err(why) => Err(JoinError::Unavailable(why)),
-        };
-        check_level()?;
-        let bundle = running.bundle.load_full();
-        let mut grant = join::admit(&running.raft, &bundle, &running.cluster_id, &request).await?;
-        // A change of the level that had timed out may have been committed first.
-        check_level()?;
-        proved.prove(&request.answer, &mut grant);
-        Ok(grant)
-    }
-
-    async fn forward(
-        &self,
-        request: http::Request<Bytes>,
-        deadline: Instant,
-    ) -> Result<http::Response<Bytes>, ForwardError> {
-        match self.0.running() {
-            Some(running) => running.forwarder.forward(request, deadline).await,
-            None => Err(ForwardError::NotSent("this node is sealed".to_owned())),
+    async fn seal(&self) -> Result<(), ClusterError> {
+        // Who comes second finds it done.
+        if let Some(running) = self.0.running() {
+            let shared = Arc::clone(&self.0);
+            // In a task of its own: a client that goes away must not stop it half way.
+            let work = tokio::spawn(async move { stop::seal(&shared, &running).await });
+            work.await
+                .map_err(|error| ClusterError::Failed(chain(&error)))?;
         }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl NodeSnapshots for NodePort {
+    fn backup_health(&self) -> Option<strongroom_core::backup::Health> {
+        self.0.running()?.backup_health.load().as_deref().copied()
     }
 
-    fn metrics(&self, format: MetricsFormat) -> Option<String> {
-        let settings = &self.0.config.telemetry;
-        let naming = telemetry::Naming {
-            prefix: settings.metrics_prefix.clone(),
-            host: settings.enable_hostname_label.then(hostname),
-            cluster: self
-                .0
-                .running()
-                .map(|running| running.cluster_name.clone())
-                .unwrap_or_default(),
-        };
-        let (gauges, now) = (gather::gather(&self.0), clock::now_ms());
-        match format {
-            MetricsFormat::Json => Some(telemetry::json(&gauges, &naming, now).to_string()),
-            MetricsFormat::Prometheus => settings
-                .prometheus
-                .then(|| telemetry::prometheus(&gauges, &naming, now)),
-        }
+    fn timeline(&self) -> Option<String> {
+        Some(hex::encode(self.0.running()?.raft.state().timeline()))
+    }
+
+    fn schedule_timeline(&self) -> Option<String> {
+        let running = self.0.running()?;
+        Some(crate::unsealed::auto::timeline(&running))
     }
 
     async fn snapshot(&self) -> Result<Stream, SnapshotError> {
         let running = self.0.running().ok_or_else(sealed)?;
         Ok(Snapshot::take(&self.0, &running).await?.stream())
-    }
-
-    async fn restore(&self, file: Stream, force: bool) -> Result<(), SnapshotError> {
-        let options = RestoreOptions {
-            force,
-            ..RestoreOptions::default()
-        };
-        self.restore_with(file, options).await.map(drop)
     }
 
     async fn restore_with(
@@ -588,35 +585,48 @@ impl Node for NodePort {
         let phase = self.0.phase.load();
         self.0.may_be_empty() || matches!(&**phase, Phase::Joining { .. })
     }
+}
 
-    async fn create_cluster(&self, file: Stream, force: bool) -> Result<(), SnapshotError> {
-        let options = RestoreOptions {
-            creates_cluster: true,
-            force,
-            ..RestoreOptions::default()
-        };
-        self.restore_with(file, options).await.map(drop)
-    }
-
-    async fn forward_stream(
-        &self,
-        request: http::Request<Stream>,
-        until: Instant,
-    ) -> Result<http::Response<Bytes>, ForwardError> {
-        match self.0.running() {
-            Some(running) => running.forwarder.forward_stream(request, until).await,
-            None => Err(ForwardError::NotSent("this node is sealed".to_owned())),
+#[async_trait]
+impl NodeHealth for NodePort {
+    fn leader_status(&self) -> LeaderStatus {
+        let status = self.0.running().map(|running| running.raft.status());
+        let leader = status.as_ref().and_then(|status| {
+            let id = status.leader?;
+            status.members.iter().find(|member| member.raft_id == id)
+        });
+        let is_self = status.as_ref().is_some_and(|s| s.is_ready_leader);
+        LeaderStatus {
+            ha_enabled: true,
+            is_self,
+            active_time: status
+                .as_ref()
+                .filter(|_| is_self)
+                .and_then(|s| s.leader_since_ms)
+                .map(clock::rfc3339),
+            leader_address: leader.map_or_else(String::new, |m| m.info.api_addr.clone()),
+            leader_cluster_address: leader
+                .map_or_else(String::new, |m| format!("https://{}", m.info.cluster_addr)),
+            performance_standby: false,
+            performance_standby_last_remote_wal: 0,
+            raft_committed_index: status.as_ref().map_or(0, |s| s.committed),
+            raft_applied_index: status.as_ref().map_or(0, |s| s.applied),
         }
     }
 
-    fn falls_behind(&self) -> bool {
-        self.0.running().is_some_and(|running| {
-            running.raft.falls_behind() || running.keys_are_old.load(Ordering::Relaxed)
-        })
+    fn vitals(&self) -> Vitals {
+        vitals::vitals(&self.0)
     }
 
-    fn initializing(&self) -> Option<String> {
-        self.0.founding.load().as_deref().cloned()
+    fn storage_damage(&self) -> Option<String> {
+        Some(self.0.running()?.raft.damage()?.to_string())
+    }
+
+    async fn awaits_promotion(&self) -> bool {
+        match self.0.running() {
+            Some(running) => !running.readiness.check(&running.raft).await,
+            None => false,
+        }
     }
 
     fn unseal_trial(&self) -> Option<UnsealTrial> {
@@ -626,18 +636,6 @@ impl Node for NodePort {
 
     fn has_failed_seal_proof(&self) -> bool {
         self.0.failed_proof().is_some()
-    }
-
-    fn has_lost_seal(&self) -> bool {
-        let running = self.0.running();
-        running.is_some_and(|running| running.seal_failover.is_lost())
-    }
-
-    async fn fail_over_seal(&self, deadline: Instant) -> SealFailover {
-        match self.0.running() {
-            Some(running) => running.seal_failover.request(deadline).await,
-            None => SealFailover::OtherLeader,
-        }
     }
 
     async fn try_unseal(&self) -> Option<String> {
@@ -655,21 +653,27 @@ impl Node for NodePort {
         let running = self.0.running();
         running.is_none_or(|running| running.raft.has_leader())
     }
+}
 
-    fn now_ms(&self) -> u64 {
-        clock::now_ms()
-    }
-
-    async fn seal(&self) -> Result<(), ClusterError> {
-        // Who comes second finds it done.
-        if let Some(running) = self.0.running() {
-            let shared = Arc::clone(&self.0);
-            // In a task of its own: a client that goes away must not stop it half way.
-            let work = tokio::spawn(async move { stop::seal(&shared, &running).await });
-            work.await
-                .map_err(|error| ClusterError::Failed(chain(&error)))?;
+impl NodeDiagnostics for NodePort {
+    fn metrics(&self, format: MetricsFormat) -> Option<String> {
+        let settings = &self.0.config.telemetry;
+        let naming = telemetry::Naming {
+            prefix: settings.metrics_prefix.clone(),
+            host: settings.enable_hostname_label.then(hostname),
+            cluster: self
+                .0
+                .running()
+                .map(|running| running.cluster_name.clone())
+                .unwrap_or_default(),
+        };
+        let (gauges, now) = (gather::gather(&self.0), clock::now_ms());
+        match format {
+            MetricsFormat::Json => Some(telemetry::json(&gauges, &naming, now).to_string()),
+            MetricsFormat::Prometheus => settings
+                .prometheus
+                .then(|| telemetry::prometheus(&gauges, &naming, now)),
         }
-        Ok(())
     }
 
     fn configuration(&self) -> Map<String, Value> {

@@ -167,7 +167,7 @@ async fn for_snapshot(shared: &Shared, step: &UnsealStep) -> Option<Result<(), U
     }
 }
 
-/// See [`strongroom_core::ports::Node::lacks_unseal_keys`].
+/// See [`strongroom_core::ports::NodeLifecycle::lacks_unseal_keys`].
 pub(crate) fn lacks_keys(shared: &Shared) -> bool {
     shared.config.seal.is_opened_by_hand()
         && shared.running().is_some_and(|running| {

@@ -30,7 +30,7 @@ const STEP: Duration = Duration::from_secs(30);
 /// Where each member says by which CAs it works, by its Raft id.
 const WORKS_BY: &str = "sys/cluster-ca";
 
-/// Has every node trust a new CA, which takes over by itself; see [`strongroom_core::ports::Node::rotate_cluster_ca`].
+/// Has every node trust a new CA, which takes over by itself; see [`strongroom_core::ports::NodeKeyManagement::rotate_cluster_ca`].
 pub(crate) async fn replace(
     shared: &Shared,
     running: &Running,

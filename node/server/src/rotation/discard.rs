@@ -35,7 +35,7 @@ pub(crate) async fn local(
     ))
 }
 
-/// See [`strongroom_core::ports::Node::confirm_unreadable`].
+/// See [`strongroom_core::ports::NodeKeyManagement::confirm_unreadable`].
 pub(crate) async fn confirm_unreadable(
     shared: &Shared,
     running: &Running,

@@ -42,7 +42,7 @@ use crate::{
 /// Snapshots that one reason names.
 const NAMED_SNAPSHOTS: usize = 3;
 
-/// See [`strongroom_core::ports::Node::physical_keys`].
+/// See [`strongroom_core::ports::NodeKeyManagement::physical_keys`].
 pub(crate) async fn physical_keys(
     shared: &Shared,
     running: &Running,

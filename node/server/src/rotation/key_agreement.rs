@@ -136,7 +136,7 @@ pub(super) async fn give_up(
         .await
 }
 
-/// See [`strongroom_core::ports::Node::cancel_seal_key_change`].
+/// See [`strongroom_core::ports::NodeKeyManagement::cancel_seal_key_change`].
 pub(crate) async fn cancel(
     shared: &Shared,
     running: &Running,

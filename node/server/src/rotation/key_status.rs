@@ -130,7 +130,7 @@ async fn recorded_as_behind(running: &Running) -> Result<Vec<String>, StorageErr
     members_without(running, &served, is_current).await
 }
 
-/// See [`strongroom_core::ports::Node::nodes_with_old_unseal_keys`].
+/// See [`strongroom_core::ports::NodeShares::nodes_with_old_unseal_keys`].
 pub(crate) async fn with_old_unseal_keys(running: &Running, deadline: Instant) -> Vec<String> {
     let members = running.raft.status().members.into_iter();
     let mut behind: Vec<_> = members.map(|member| member.info.name).collect();

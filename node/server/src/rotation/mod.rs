@@ -67,7 +67,7 @@ pub(crate) enum WrappedBy {
     AvailableSeals,
 }
 
-/// Adds a barrier key and has the whole cluster encrypt by it; see [`strongroom_core::ports::Node::rotate_barrier_key`].
+/// Adds a barrier key and has the whole cluster encrypt by it; see [`strongroom_core::ports::NodeKeyManagement::rotate_barrier_key`].
 pub(crate) async fn rotate(
     shared: &Shared,
     running: &Running,

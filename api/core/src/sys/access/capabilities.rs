@@ -19,7 +19,7 @@ use crate::{
         rights::Standing,
         token,
     },
-    sys::{At, Node, Sys, Table},
+    sys::{At, LocalNode, Sys, Table},
 };
 
 /// Most paths in one question.
@@ -104,7 +104,7 @@ fn in_policies<T>(
 }
 
 /// Whether the checks that version 0.2.0 lacked apply: `sudo` to merge entities, and Vault's equivalents of added endpoints.
-pub(crate) fn has_strict_policies(node: &dyn Node, core: &Core, mounts: &MountTable) -> bool {
+pub(crate) fn has_strict_policies(node: &dyn LocalNode, core: &Core, mounts: &MountTable) -> bool {
     node.strict_policies().unwrap_or_else(|| {
         let is_imported = mounts.import.1.phase != Phase::None;
         is_imported || core.storage().feature_level() >= Feature::StrictPolicies.level()

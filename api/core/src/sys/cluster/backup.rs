@@ -21,6 +21,7 @@ use super::{
     locations::{BucketLocation, Locations},
     snapshot_auto::{check_name, exclusive_batch, is_first_timeline, number, rfc3339},
 };
+pub use crate::sys::node::Health;
 use crate::{
     ports::RequestId,
     state::core::Core,
@@ -101,15 +102,6 @@ pub struct Status {
     pub consecutive_errors: u32,
     /// The node that made the last attempt.
     pub node: String,
-}
-
-/// What only the leader knows about the backup. It is not stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Health {
-    /// The age of the oldest change that is not in the backup yet; 0 if there is none. `None`: unknown.
-    pub age_ms: Option<u64>,
-    /// The last attempt failed, or the configuration cannot be read.
-    pub is_failing: bool,
 }
 
 /// A number that changes whenever the configuration is stored; `None`: there is none. Nothing is decrypted.
@@ -293,7 +285,7 @@ async fn write(cx: At<'_>, given: WithDestination<BackupParameters>) -> Result<(
     let location = location_of(&destination);
     DESTINATIONS.put(core, &location, &mut batch).await?;
     let is_new = config_version(core).await?.is_none();
-    let timeline = cx.engine.node.timeline().unwrap_or_default();
+    let timeline = cx.engine.node.snapshots().timeline().unwrap_or_default();
     let earlier = core.storage().get(REVISION, Layer::Barrier).await?;
     let was_covered = earlier.is_some_and(|it| covers_earlier_timelines(&it.value, &timeline));
     let mut revision = uuid::Uuid::new_v4().to_string();
@@ -381,7 +373,7 @@ async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> 
     let revision = revision.ok_or(Failure::NotFound)?;
     let mut status = status(core).await?;
     // A restore brings the status of another timeline, whose chain does not contain the current data.
-    let timeline = cx.engine.node.timeline();
+    let timeline = cx.engine.node.snapshots().timeline();
     if let Some(timeline) = timeline.filter(|timeline| *timeline != status.timeline) {
         status = Status {
             timeline,
@@ -392,8 +384,14 @@ async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> 
     if status.chain.is_empty() {
         status.last_index = 0;
     }
-    let is_first = is_first_timeline(&cx.engine.node.schedule_timeline().unwrap_or_default());
-    let health = cx.engine.node.backup_health();
+    let is_first = is_first_timeline(
+        &cx.engine
+            .node
+            .snapshots()
+            .schedule_timeline()
+            .unwrap_or_default(),
+    );
+    let health = cx.engine.node.snapshots().backup_health();
     let age_ms = health.and_then(|health| health.age_ms);
     Ok(Data(BackupStatus {
         config_applied: revision.value.iter().eq(status.revision.as_bytes()),

@@ -67,7 +67,7 @@ impl From<&FeatureLevels> for Status {
 }
 
 async fn status(cx: At<'_>, (): ()) -> Result<Data<Status>, Failure> {
-    let levels = cx.engine.node.feature_levels().await?;
+    let levels = cx.engine.node.cluster().feature_levels().await?;
     Ok(Data(Status::from(&levels)))
 }
 
@@ -81,7 +81,11 @@ struct FinalizeRequest {
 async fn finalize(cx: At<'_>, request: FinalizeRequest) -> Result<Answer, Failure> {
     let sys = cx.engine;
     let level = request.level.unwrap_or(strongroom_kit::feature::MAX_LEVEL);
-    let levels = sys.node.raise_feature_level(level, sys.deadline).await?;
+    let levels = sys
+        .node
+        .cluster()
+        .raise_feature_level(level, sys.deadline)
+        .await?;
     sys.mark_changed();
     let response = Answer::of(&Status::from(&levels))?;
     Ok(match levels.unconfirmed().as_slice() {

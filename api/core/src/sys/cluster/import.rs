@@ -242,8 +242,8 @@ async fn test_on_members(cx: At<'_>) -> Result<MemberTests, Failure> {
     if !progress.is_some_and(|(progress, _)| progress.has_devices()) {
         return Ok(tests);
     }
-    let (mut members, _) = sys.node.members();
-    let own = sys.node.vitals().name;
+    let (mut members, _) = sys.node.cluster().members();
+    let own = sys.node.health().vitals().name;
     members.retain(|member| member.name != own);
     let (path, mut requests) = ("import/audit-test", Vec::new());
     for member in &members {

@@ -47,11 +47,11 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 }
 
 async fn join_challenge(cx: At<'_>, asked: ChallengeRequest) -> Result<Data<Challenge>, Failure> {
-    Ok(Data(cx.engine.node.join_challenge(asked).await?))
+    Ok(Data(cx.engine.node.cluster().join_challenge(asked).await?))
 }
 
 async fn join_answer(cx: At<'_>, asked: AnswerRequest) -> Result<Data<JoinGrant>, Failure> {
-    let grant = cx.engine.node.join_answer(asked).await?;
+    let grant = cx.engine.node.cluster().join_answer(asked).await?;
     cx.engine.mark_changed();
     Ok(Data(grant))
 }
@@ -68,14 +68,14 @@ struct StepDown {
 async fn step_down(cx: At<'_>, wanted: StepDown) -> Result<(), Failure> {
     let to = Some(wanted.to).filter(|name| !name.is_empty());
     // A single Vault node steps down and becomes active again, which has the same result.
-    if to.is_none() && cx.engine.node.members().0.len() == 1 {
+    if to.is_none() && cx.engine.node.cluster().members().0.len() == 1 {
         tracing::info!(
             "step-down was requested; this node stays the leader because it is the only one"
         );
         return Ok(());
     }
     let deadline = cx.engine.deadline.min(Instant::now() + LEADERSHIP_TRANSFER);
-    cx.engine.node.step_down(to, deadline).await?;
+    cx.engine.node.cluster().step_down(to, deadline).await?;
     cx.engine.mark_changed();
     Ok(())
 }
@@ -106,6 +106,7 @@ async fn change_peer(cx: At<'_>, peer: Peer, change: PeerChange) -> Result<(), F
     let deadline = cx.engine.deadline.min(Instant::now() + LEADERSHIP_TRANSFER);
     cx.engine
         .node
+        .cluster()
         .change_peer(change, &peer.server_id, deadline)
         .await?;
     cx.engine.mark_changed();
@@ -183,7 +184,7 @@ async fn set_autopilot_config(cx: At<'_>, _: Any<(), AutopilotRequest>) -> Resul
         .await?;
     // What is stored, not what was decided: this may be the repetition of a request that others have followed.
     let (config, _) = AutopilotConfig::load(storage).await?;
-    sys.node.autopilot_changed(&config);
+    sys.node.cluster().autopilot_changed(&config);
     Ok(())
 }
 
@@ -246,7 +247,12 @@ fn changed(
 }
 
 async fn autopilot_state(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
-    let state = cx.engine.node.autopilot().ok_or(Failure::NotLeader)?;
+    let state = cx
+        .engine
+        .node
+        .cluster()
+        .autopilot()
+        .ok_or(Failure::NotLeader)?;
     Ok(Data(shown(&state)))
 }
 

@@ -73,17 +73,17 @@ impl Said {
     fn own(cx: At<'_>, vitals: Vitals) -> Self {
         Self::Own {
             vitals: Box::new(vitals),
-            storage_damage: cx.engine.node.storage_damage(),
+            storage_damage: cx.engine.node.health().storage_damage(),
         }
     }
 }
 
 async fn one(cx: At<'_>, which: Which) -> Result<Data<Said>, Failure> {
-    let vitals = cx.engine.node.vitals();
+    let vitals = cx.engine.node.health().vitals();
     if vitals.name == which.name {
         return Ok(Data(Said::own(cx, vitals)));
     }
-    let (members, _) = cx.engine.node.members();
+    let (members, _) = cx.engine.node.cluster().members();
     if !members.iter().any(|member| member.name == which.name) {
         return Err(Failure::NotFound);
     }
@@ -94,8 +94,8 @@ async fn one(cx: At<'_>, which: Which) -> Result<Data<Said>, Failure> {
 }
 
 async fn all(cx: At<'_>, (): ()) -> Result<Data<All>, Failure> {
-    let own = cx.engine.node.vitals();
-    let (members, _) = cx.engine.node.members();
+    let own = cx.engine.node.health().vitals();
+    let (members, _) = cx.engine.node.cluster().members();
     let names = members.into_iter().map(|member| member.name);
     let others = names.filter(|name| *name != own.name);
     let asked = others.map(async |name| {
@@ -128,18 +128,18 @@ async fn unseal_trial(cx: At<'_>, which: Which) -> Result<Data<Trial>, Failure> 
 /// `Err`: the node does not serve.
 async fn trial(cx: At<'_>, name: &str) -> Result<Trial, String> {
     let node = &cx.engine.node;
-    if node.vitals().name != name {
+    if node.health().vitals().name != name {
         let said = ask(cx, name, "/unseal-trial", TRIAL).await?;
         return serde_json::from_value(said).map_err(|error| error.to_string());
     }
-    if node.is_leaving() {
+    if node.health().is_leaving() {
         return Err("the node is shutting down".to_owned());
     }
-    if node.storage_damage().is_some() {
+    if node.health().storage_damage().is_some() {
         return Err("the node's storage is damaged".to_owned());
     }
     let obstacle = if node.seal_status().recovery_seal {
-        node.try_unseal().await
+        node.health().try_unseal().await
     } else {
         None
     };
@@ -147,7 +147,7 @@ async fn trial(cx: At<'_>, name: &str) -> Result<Trial, String> {
 }
 
 async fn restart_check(cx: At<'_>, Which { name }: Which) -> Result<Data<Restart>, Failure> {
-    let (members, _) = cx.engine.node.members();
+    let (members, _) = cx.engine.node.cluster().members();
     if !members.iter().any(|member| member.name == name) {
         return Err(Failure::NotFound);
     }
@@ -219,7 +219,12 @@ pub(super) async fn read_on(
         .body(Bytes::new())
         .map_err(|error| error.to_string())?;
     let until = cx.engine.deadline.min(Instant::now() + patience);
-    let answer = cx.engine.node.ask_member(name, request, until).await;
+    let answer = cx
+        .engine
+        .node
+        .cluster()
+        .ask_member(name, request, until)
+        .await;
     let answer = answer.map_err(|error| error.to_string())?;
     match answer.status() {
         StatusCode::OK => {}

@@ -5,7 +5,7 @@ use strongroom_kit::{Answer, Any, Endpoint, Failure, Fields, Operation, read, wr
 use crate::{
     message::{fields::boolean, response, upload::Upload},
     ports::restore::{RestoreOptions, WARNING_HEADER},
-    sys::{At, Node, Sys},
+    sys::{At, Sys, node::NodeSnapshots},
 };
 
 const SAVE: &str = "storage/raft/snapshot";
@@ -35,7 +35,7 @@ pub(crate) fn is_streamed(operation: Operation, path: &str) -> bool {
 }
 
 async fn save(cx: At<'_>, _: Any) -> Result<(), Failure> {
-    let snapshot = cx.engine.node.snapshot().await?;
+    let snapshot = cx.engine.node.snapshots().snapshot().await?;
     cx.engine.streams(response::Answer::archive(snapshot));
     Ok(())
 }
@@ -48,12 +48,12 @@ async fn restore(cx: At<'_>, _: Any) -> Result<Answer, Failure> {
     }
     let upload = cx.engine.upload.as_ref();
     let upload = upload.ok_or_else(Failure::unsupported_path)?;
-    restore_with(&*cx.engine.node, upload, options).await
+    restore_with(cx.engine.node.snapshots(), upload, options).await
 }
 
 /// Restores on a node that belongs to no cluster. There is nothing to protect yet, no token and no audit device.
 pub(crate) async fn create_cluster(
-    node: &dyn Node,
+    node: &dyn NodeSnapshots,
     path: &str,
     query: &Fields,
     upload: &Upload,
@@ -82,7 +82,7 @@ fn options(path: &str, query: &Fields) -> Result<RestoreOptions, Failure> {
 }
 
 async fn restore_with(
-    node: &dyn Node,
+    node: &dyn NodeSnapshots,
     upload: &Upload,
     options: RestoreOptions,
 ) -> Result<Answer, Failure> {

@@ -345,7 +345,7 @@ async fn write(cx: At<'_>, given: WithDestination<Parameters>) -> Result<(), Fai
     };
     let mut timeline = String::new();
     if storage.feature_level() >= Feature::VaultSettings.level() {
-        timeline = sys.node.schedule_timeline().unwrap_or_default();
+        timeline = sys.node.snapshots().schedule_timeline().unwrap_or_default();
     }
     let earlier: Outcome = earlier.unwrap_or_default();
     let mut outcome = outcome_after_write(earlier.clone(), &schedule, timeline);
@@ -432,7 +432,12 @@ async fn status(cx: At<'_>, Name { name }: Name) -> Result<Data<Map<String, Valu
     let outcome: Outcome = get(core.storage(), OUTCOMES, &name)
         .await?
         .unwrap_or_default();
-    let timeline = cx.engine.node.schedule_timeline().unwrap_or_default();
+    let timeline = cx
+        .engine
+        .node
+        .snapshots()
+        .schedule_timeline()
+        .unwrap_or_default();
     let is_restored = outcome.restored_ms.is_some()
         || outcome.is_retention_suspended()
         || (!outcome.timeline.is_empty() && outcome.timeline != timeline);

@@ -42,6 +42,7 @@ async fn verify(cx: At<'_>, request: VerifyRequest) -> Result<Data<Verification>
     let verification = cx
         .engine
         .node
+        .cluster()
         .verify_storage(request.throttle, now + timeout);
     Ok(Data(verification.await?))
 }

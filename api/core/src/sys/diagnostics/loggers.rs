@@ -26,7 +26,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 type Levels = BTreeMap<String, String>;
 
 async fn all(cx: At<'_>, (): ()) -> Result<Data<Levels>, Failure> {
-    let levels = cx.engine.node.log_levels().into_iter();
+    let levels = cx.engine.node.diagnostics().log_levels().into_iter();
     let shown = levels.map(|(part, level)| (part.to_owned(), level.as_str().to_ascii_lowercase()));
     Ok(Data(shown.collect()))
 }
@@ -69,7 +69,7 @@ async fn reset(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
 }
 
 fn change(cx: At<'_>, name: &str, level: Option<Level>) -> Result<(), Failure> {
-    let node = &cx.engine.node;
+    let node = cx.engine.node.diagnostics();
     let part = Some(name).filter(|name| !name.is_empty());
     if let Some(part) = part
         && !node.log_levels().iter().any(|(known, _)| *known == part)

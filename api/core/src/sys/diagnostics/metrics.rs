@@ -7,7 +7,7 @@ use strongroom_kit::{Answer, Any, Endpoint, Envelope, Failure, Fields, read};
 
 use crate::{
     ports::MetricsFormat,
-    sys::{At, Node, Sys},
+    sys::{At, Sys, node::NodeDiagnostics},
 };
 
 /// The full path.
@@ -33,11 +33,19 @@ struct MetricsRequest {
 
 async fn metrics(cx: At<'_>, _: Any<(), MetricsRequest>) -> Result<Answer, Failure> {
     let sys = cx.engine;
-    Ok(response(&*sys.node, cx.request.fields, sys.accept.as_ref()))
+    Ok(response(
+        sys.node.diagnostics(),
+        cx.request.fields,
+        sys.accept.as_ref(),
+    ))
 }
 
 /// The metrics of `node`, in the format that the query or the `Accept` header asks for.
-pub(crate) fn response(node: &dyn Node, query: &Fields, accept: Option<&HeaderValue>) -> Answer {
+pub(crate) fn response(
+    node: &dyn NodeDiagnostics,
+    query: &Fields,
+    accept: Option<&HeaderValue>,
+) -> Answer {
     let asked = query.get("format").map(|all| all.get(0).unwrap_or(all));
     let asked = asked.and_then(Value::as_str).unwrap_or_default();
     let (status, content_type, body) = match format(asked, accept) {

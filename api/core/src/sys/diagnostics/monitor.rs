@@ -22,7 +22,7 @@ use crate::{
     message::response::Answer,
     ports::{MonitorFormat, Stream},
     state::{namespaces, token},
-    sys::{At, Node, Sys},
+    sys::{At, LocalNode, Sys},
 };
 
 /// The full path.
@@ -70,7 +70,7 @@ async fn monitor(cx: At<'_>, request: MonitorRequest) -> Result<(), Failure> {
     let session = Session {
         node: Arc::clone(&sys.node),
         token: sys.token.clone().ok_or(Failure::Denied)?,
-        lines: sys.node.monitor(level, format)?,
+        lines: sys.node.diagnostics().monitor(level, format)?,
         checks,
     };
     let lines = unfold(session, |mut session| async move {
@@ -82,7 +82,7 @@ async fn monitor(cx: At<'_>, request: MonitorRequest) -> Result<(), Failure> {
 }
 
 struct Session {
-    node: Arc<dyn Node>,
+    node: Arc<dyn LocalNode>,
     token: Zeroizing<String>,
     lines: mpsc::Receiver<Bytes>,
     checks: Interval,

@@ -52,12 +52,16 @@ async fn report(cx: At<'_>, request: ReportRequest) -> Result<Data<Page>, Failur
     let now = Instant::now();
     let left = sys.deadline.saturating_duration_since(now);
     let until = now + MAX_TIME.min(left / 4);
-    let header = |stored: &[u8]| sys.node.value_header(stored);
+    let header = |stored: &[u8]| sys.node.key_management().value_header(stored);
     let counted = seal_report::count(storage, &table, &header, from, Budget { values, until });
     let counted = counted.await?;
     // An HSM that hangs makes the attributes unknown instead of failing the request.
     let attributes_until = counted.is_last().then(|| until + left / 4);
-    let seals = sys.node.seal_inventory(attributes_until).await?;
+    let seals = sys
+        .node
+        .key_management()
+        .seal_inventory(attributes_until)
+        .await?;
     let mut page = Page::of(storage, &table, counted, &seals);
     page.complete = request.cursor.is_empty() && page.next_cursor.is_none();
     Ok(Data(page))

@@ -46,6 +46,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 async fn rotate(cx: At<'_>, _: Any) -> Result<(), Failure> {
     let sys = cx.engine;
     sys.node
+        .key_management()
         .rotate_barrier_key(&sys.request_id, sys.deadline)
         .await?;
     sys.mark_changed();
@@ -88,6 +89,7 @@ async fn change_config(cx: At<'_>, change: Change<RotationConfig>) -> Result<(),
 async fn rotate_ca(cx: At<'_>, _: Any) -> Result<(), Failure> {
     let sys = cx.engine;
     sys.node
+        .key_management()
         .rotate_cluster_ca(&sys.request_id, sys.deadline)
         .await?;
     sys.mark_changed();
@@ -98,6 +100,7 @@ async fn rotate_seal(cx: At<'_>, _: Any) -> Result<Answer, Failure> {
     let sys = cx.engine;
     let waits_for = sys
         .node
+        .key_management()
         .rotate_seal_key(&sys.request_id, sys.deadline)
         .await?;
     sys.mark_changed();
@@ -108,7 +111,12 @@ async fn rotate_seal(cx: At<'_>, _: Any) -> Result<Answer, Failure> {
 }
 
 async fn cancel_seal(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
-    let warnings = cx.engine.node.cancel_seal_key_change().await?;
+    let warnings = cx
+        .engine
+        .node
+        .key_management()
+        .cancel_seal_key_change()
+        .await?;
     cx.engine.mark_changed();
     Ok(Answer {
         warnings,
@@ -186,7 +194,7 @@ async fn rewrapping(cx: At<'_>, (): ()) -> Result<Data<Rewrapping>, Failure> {
     let storage = cx.engine.core()?.storage();
     storage.barrier().catch_up().await?;
     let status = rewrap::status(storage).await?;
-    let keys = cx.engine.node.keys().await?;
+    let keys = cx.engine.node.key_management().keys().await?;
     let mut seal_keys = physical_keys(cx.engine).await?;
     seal_keys.retain(|key| key.version.is_some() && key.purpose == KeyPurpose::Encryption);
     // A key that took over meanwhile must not be reported with the result of the previous walk.

@@ -57,7 +57,10 @@ async fn discard(cx: At<'_>, request: DiscardRequest) -> Result<(), Failure> {
     let value = value.ok_or_else(unknown)?;
     let batch = value.discard(storage).await?.ok_or_else(unknown)?;
     let (sys, key) = (cx.engine, value.stored_key()?);
-    sys.node.confirm_unreadable(&key, sys.deadline).await?;
+    sys.node
+        .key_management()
+        .confirm_unreadable(&key, sys.deadline)
+        .await?;
     sys.commits(batch);
     Ok(())
 }
@@ -69,5 +72,9 @@ pub(super) async fn physical_keys(sys: &Sys) -> Result<Vec<PhysicalKey>, Failure
     storage.linearize(sys.deadline).await?;
     storage.barrier().catch_up().await?;
     let counts = rewrap::value_counts(storage).await?;
-    Ok(sys.node.physical_keys(&counts, sys.deadline).await?)
+    Ok(sys
+        .node
+        .key_management()
+        .physical_keys(&counts, sys.deadline)
+        .await?)
 }

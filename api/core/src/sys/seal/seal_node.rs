@@ -18,7 +18,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 }
 
 async fn seal(cx: At<'_>, (): ()) -> Result<(), Failure> {
-    cx.engine.node.seal().await?;
+    cx.engine.node.lifecycle().seal().await?;
     tracing::warn!("this node was sealed through the API");
     Ok(())
 }
@@ -30,6 +30,6 @@ async fn configuration(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, F
         "storage": { "type": status.storage_type },
         "cluster_name": status.cluster_name,
     }))?;
-    shown.extend(cx.engine.node.configuration());
+    shown.extend(cx.engine.node.diagnostics().configuration());
     Ok(Data(shown))
 }

@@ -90,7 +90,7 @@ struct Backend {
 
 async fn backend_status(cx: At<'_>, (): ()) -> Result<Plain<Backends>, Failure> {
     let node = &cx.engine.node;
-    let (status, tried) = (node.seal_status(), node.unseal_trial());
+    let (status, tried) = (node.seal_status(), node.health().unseal_trial());
     let failed = tried.as_ref().filter(|tried| tried.why.is_some());
     let failed_ms = failed.map(|failed| failed.since_ms);
     // A sealed node is at it, and says in its seal status what is in the way.
@@ -131,7 +131,8 @@ async fn backend_status(cx: At<'_>, (): ()) -> Result<Plain<Backends>, Failure> 
     let fully_wrapped = match node.core() {
         Some(core) => {
             // In this order: a key that takes over in between starts another walk.
-            node.keys()
+            node.key_management()
+                .keys()
                 .await
                 .is_ok_and(|keys| keys.behind.is_empty() && keys.waits_for.is_none())
                 && rewrap::status(core.storage())
@@ -153,7 +154,7 @@ async fn backend_status(cx: At<'_>, (): ()) -> Result<Plain<Backends>, Failure> 
 
 /// What anybody may ask; `initializing` is for other nodes, and only there while a cluster is being made.
 async fn initialized(cx: At<'_>, (): ()) -> Result<Plain<Value>, Failure> {
-    let node = &cx.engine.node;
+    let node = cx.engine.node.lifecycle();
     let Some(initialized) = node.is_initialized().await else {
         let why = "the node is starting and does not know yet whether it is initialized";
         return Err(Failure::Unavailable(why.to_owned()));
@@ -189,7 +190,10 @@ async fn unseal(cx: At<'_>, given: Unseal) -> Result<Plain<SealStatus>, Failure>
         if !status.initialized {
             return Err(Failure::bad("Vault is not initialized"));
         }
-        if !(status.sealed || node.lacks_unseal_keys() || given.migrate && status.migration) {
+        if !(status.sealed
+            || node.lifecycle().lacks_unseal_keys()
+            || given.migrate && status.migration)
+        {
             return Ok(Plain(shown(status)));
         }
         match (given.migrate, status.migration) {
@@ -219,7 +223,7 @@ async fn unseal(cx: At<'_>, given: Unseal) -> Result<Plain<SealStatus>, Failure>
             migrate: given.migrate,
         }
     };
-    node.unseal(step).await?;
+    node.lifecycle().unseal(step).await?;
     Ok(Plain(shown(node.seal_status())))
 }
 
@@ -251,7 +255,7 @@ async fn init(cx: At<'_>, wanted: InitRequest) -> Result<Plain<NewKeys>, Failure
     };
     let keepers = wanted.break_glass_pgp_keys.as_deref().unwrap_or_default();
     let keepers = PgpKey::read_all(keepers, now_ms).await?;
-    let made = node.init(wanted).await?;
+    let made = node.lifecycle().init(wanted).await?;
     let root_token = match root_key {
         Some(key) => BASE64
             .encode(key.encrypt(made.root_token.as_bytes())?)
@@ -315,7 +319,7 @@ struct Joined {
 }
 
 async fn join(cx: At<'_>, wanted: JoinRequest) -> Result<Plain<Joined>, Failure> {
-    let joined = cx.engine.node.join(wanted).await?;
+    let joined = cx.engine.node.lifecycle().join(wanted).await?;
     Ok(Plain(Joined { joined }))
 }
 
@@ -450,7 +454,7 @@ struct Codes {
 
 /// `sys/health`: the body is always the same, the status says what the node is.
 async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
-    let node = &cx.engine.node;
+    let (node, health) = (&cx.engine.node, cx.engine.node.health());
     let status = node.seal_status();
     let standby = !matches!(node.role(), Role::Leader) || status.sealed || !status.initialized;
     let code = |text: &str, default: u16| match text {
@@ -475,8 +479,12 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
         "" => None,
         wanted => Some(code(wanted, 200)?),
     };
-    let seal_fails = || node.unseal_trial().is_some_and(|tried| tried.why.is_some());
-    let has_failed_proof = node.has_failed_seal_proof();
+    let seal_fails = || {
+        health
+            .unseal_trial()
+            .is_some_and(|tried| tried.why.is_some())
+    };
+    let has_failed_proof = health.has_failed_seal_proof();
     let could_not_unseal = if has_failed_proof {
         could_not_unseal.or(Some(sealed))
     } else {
@@ -489,9 +497,9 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
         .map(|core| core.storage().barrier().dr_role().mode);
     let standby_ok = wanted.standbyok.as_deref();
     let standby_ok = standby_ok.is_some_and(|value| boolean(value) != Some(false));
-    let is_cut_off = status.initialized && !status.sealed && !node.has_leader();
-    let awaits_promotion = !status.sealed && !is_cut_off && node.awaits_promotion().await;
-    let is_damaged = node.storage_damage().is_some();
+    let is_cut_off = status.initialized && !status.sealed && !health.has_leader();
+    let awaits_promotion = !status.sealed && !is_cut_off && health.awaits_promotion().await;
+    let is_damaged = health.storage_damage().is_some();
     let is_audit_failing =
         !status.sealed && node.core().is_some_and(|core| core.audit().is_failing());
     let code = match (status.initialized, status.sealed) {
@@ -499,7 +507,7 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
         (true, _) if status.removed_from_cluster => removed,
         (true, true) => sealed,
         // Whatever `standbyok` says: the node will be gone in a moment.
-        (true, false) if node.is_leaving() => sealed,
+        (true, false) if health.is_leaving() => sealed,
         // The same: a load balancer would send it requests that it can only hold and then refuse.
         (true, false) if is_cut_off => cut_off,
         (true, false) if is_damaged => damaged,
@@ -571,7 +579,7 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
 
 async fn leader(cx: At<'_>, (): ()) -> Result<Plain<LeaderStatus>, Failure> {
     cx.engine.core()?;
-    Ok(Plain(cx.engine.node.leader_status()))
+    Ok(Plain(cx.engine.node.health().leader_status()))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -602,7 +610,7 @@ struct HaNode {
 }
 
 async fn ha_status(cx: At<'_>, (): ()) -> Result<AtTop<HaStatus>, Failure> {
-    let (members, _) = cx.engine.node.members();
+    let (members, _) = cx.engine.node.cluster().members();
     let nodes = members.into_iter().map(|member| HaNode {
         hostname: member.hostname,
         api_address: member.api_addr,
@@ -619,7 +627,7 @@ async fn ha_status(cx: At<'_>, (): ()) -> Result<AtTop<HaStatus>, Failure> {
 }
 
 async fn raft_configuration(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
-    let (members, index) = cx.engine.node.members();
+    let (members, index) = cx.engine.node.cluster().members();
     let servers: Vec<Value> = members
         .iter()
         .map(|member| {

@@ -314,7 +314,7 @@ async fn make_token(
     wanted: &RootToken,
 ) -> Result<Option<String>, Failure> {
     let (sys, core) = (cx.engine, cx.engine.core()?);
-    if !sys.node.is_recovery_key(shares).await? {
+    if !sys.node.shares().is_recovery_key(shares).await? {
         return Ok(None);
     }
     if is_dr(cx) {

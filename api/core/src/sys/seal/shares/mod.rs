@@ -124,7 +124,7 @@ async fn enter(cx: At<'_>) -> Result<bool, Failure> {
 
 /// Shares that are needed; 0: there are none.
 async fn needed(cx: At<'_>) -> Result<usize, Failure> {
-    let sharing = cx.engine.node.sharing().await?;
+    let sharing = cx.engine.node.shares().sharing().await?;
     Ok(usize::from(sharing.threshold))
 }
 

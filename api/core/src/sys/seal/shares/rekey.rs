@@ -371,7 +371,7 @@ async fn replace(
     nonce: &str,
     wanted: &Rekey,
 ) -> Result<Option<GivenOut>, Failure> {
-    if !cx.engine.node.is_recovery_key(shares).await? {
+    if !cx.engine.node.shares().is_recovery_key(shares).await? {
         return Ok(None);
     }
     match target {
@@ -410,7 +410,11 @@ async fn finish(
 /// A sealed node knows only what is on its own disk, so operators must hear who has missed new unseal keys before they destroy the old ones.
 async fn nodes_behind(cx: At<'_>) -> Vec<String> {
     let sys = cx.engine;
-    let behind = sys.node.nodes_with_old_unseal_keys(sys.deadline).await;
+    let behind = sys
+        .node
+        .shares()
+        .nodes_with_old_unseal_keys(sys.deadline)
+        .await;
     if behind.is_empty() {
         return Vec::new();
     }
@@ -430,7 +434,7 @@ struct GivenOut {
 
 /// Makes a new key and its shares.
 async fn give_out(cx: At<'_>, nonce: &str, wanted: &Rekey) -> Result<GivenOut, Failure> {
-    let NewShares { key, shares } = cx.engine.node.new_shares(wanted.sharing)?;
+    let NewShares { key, shares } = cx.engine.node.shares().new_shares(wanted.sharing)?;
     let keys = under_pgp(shares, &wanted.pgp_keys).await?;
     let backup = wanted
         .backup
@@ -480,7 +484,7 @@ async fn take_into_use(
     let (sys, core) = (cx.engine, cx.engine.core()?);
     for _ in 0..ATTEMPTS {
         let mut batch = Batch::default();
-        batch.append_stored(sys.node.recovery_key_rows(key, sharing).await?);
+        batch.append_stored(sys.node.shares().recovery_key_rows(key, sharing).await?);
         if let Some(backup) = backup {
             backup.put(cx, &mut batch)?;
         }
@@ -511,6 +515,7 @@ async fn take_into_use(
 async fn rotate_root_key(cx: At<'_>, (): ()) -> Result<(), Failure> {
     let sys = cx.engine;
     sys.node
+        .shares()
         .rotate_root_key(&sys.request_id, sys.deadline)
         .await?;
     sys.mark_changed();
@@ -613,7 +618,7 @@ async fn verify_one(cx: At<'_>, given: Share) -> Result<Answer, Failure> {
     let Some(shares) = new.collected.take(share, needed) else {
         return reply(cx, Verification::of(&attempt.wanted));
     };
-    if !cx.engine.node.add_up_to(&shares, &new.key) {
+    if !cx.engine.node.shares().add_up_to(&shares, &new.key) {
         new.collected = Collection::new();
         cx.engine.mark_changed();
         return Err(Failure::BadRequest(format!(

@@ -1,0 +1,45 @@
+//! What `sys/cluster` needs from the node for snapshots and backup.
+
+use async_trait::async_trait;
+
+use crate::ports::{
+    SnapshotError, Stream,
+    restore::{RestoreOptions, SnapshotReport},
+};
+
+/// What only the leader knows about the backup. It is not stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Health {
+    /// The age of the oldest change that is not in the backup yet; 0 if there is none. `None`: unknown.
+    pub age_ms: Option<u64>,
+    /// The last attempt failed, or the configuration cannot be read.
+    pub is_failing: bool,
+}
+
+/// Snapshots, restores, and the status of continuous backup.
+#[async_trait]
+pub trait NodeSnapshots: Send + Sync {
+    /// The health of the continuous backup; `None` unless this node is the leader. Cheap.
+    fn backup_health(&self) -> Option<Health> {
+        None
+    }
+    /// The ID of the history that this node's data belongs to, in hexadecimal. Cheap.
+    fn timeline(&self) -> Option<String> {
+        None
+    }
+    /// The current value for [`Outcome::timeline`](crate::snapshot_auto::Outcome::timeline). Cheap.
+    fn schedule_timeline(&self) -> Option<String> {
+        None
+    }
+    /// The state as a snapshot file. The caller has made sure that this node's state is recent enough.
+    async fn snapshot(&self) -> Result<Stream, SnapshotError>;
+    /// Checks a snapshot file and, as `options` say, replaces all data with it (only the leader can) or creates a cluster from it (only
+    /// a node that belongs to none can).
+    async fn restore_with(
+        &self,
+        file: Stream,
+        options: RestoreOptions,
+    ) -> Result<SnapshotReport, SnapshotError>;
+    /// Whether this node belongs to no cluster yet, so that one can be made of a snapshot here.
+    fn is_empty(&self) -> bool;
+}
