@@ -43,6 +43,7 @@ mod seal_report;
 mod snapshot;
 mod snapshot_buckets;
 mod stages;
+mod store;
 mod stored_responses;
 mod support;
 mod sys;

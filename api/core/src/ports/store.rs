@@ -29,7 +29,7 @@ pub enum Expect {
 /// All-or-nothing change of the key space: one log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredBatch {
-    /// Names the request; the same id is applied at most once, however often it is sent.
+    /// Names the request; the same id is applied at most once, however often it is sent. All zeros names no request: it is applied each time.
     pub request_id: [u8; 16],
     /// A log index that was committed when the request was first seen. The batch is refused so far behind it that an earlier copy may
     /// be forgotten.

@@ -9,7 +9,7 @@ pub(crate) mod wait;
 pub(crate) mod watch;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    collections::{BTreeMap, HashMap, VecDeque},
     hash::{DefaultHasher, Hash as _, Hasher as _},
     ops::ControlFlow,
     sync::{
@@ -83,10 +83,12 @@ pub(crate) struct State {
     pub(crate) index: u64,
     /// By request id.
     outcomes: HashMap<[u8; 16], Remembered>,
+    /// The response of each remembered batch, by log index.
+    responses: BTreeMap<u64, Bytes>,
     /// Batches applied, repetitions not counted.
     pub(crate) applied: usize,
-    /// Deleted keys, which scans step over as in RocksDB before a compaction.
-    tombstones: BTreeSet<Vec<u8>>,
+    /// Deleted keys, which scans step over as in RocksDB before a compaction, with the log index of the deletion.
+    tombstones: BTreeMap<Vec<u8>, u64>,
     /// Keys and tombstones that scans have stepped over.
     pub(crate) scanned: Arc<AtomicUsize>,
 }
@@ -94,9 +96,12 @@ pub(crate) struct State {
 impl State {
     /// Counts a scan under `prefix` that began at `from`, and has stopped at `until` or at the end.
     fn count_scan(&self, prefix: &[u8], from: &[u8], until: Option<&[u8]>, keys: usize) {
-        let tombstones = self.tombstones.range(from.to_vec()..).take_while(|key| {
-            key.starts_with(prefix) && until.is_none_or(|until| key.as_slice() < until)
-        });
+        let tombstones = self
+            .tombstones
+            .range(from.to_vec()..)
+            .take_while(|(key, _)| {
+                key.starts_with(prefix) && until.is_none_or(|until| key.as_slice() < until)
+            });
         self.scanned
             .fetch_add(keys + tombstones.count(), Ordering::SeqCst);
     }
@@ -159,6 +164,8 @@ pub(crate) struct Cluster {
     sets: AtomicUsize,
     /// Calls of [`Store::get`].
     pub(crate) value_reads: AtomicUsize,
+    /// Unlimited unless a test sets it.
+    pub(crate) max_entry_size: AtomicUsize,
     pub(crate) dr: dr::TestDr,
     /// See [`Cluster::set_impatient`].
     impatient: AtomicBool,
@@ -224,6 +231,7 @@ impl Cluster {
             restored: Mutex::default(),
             sets: AtomicUsize::new(0),
             value_reads: AtomicUsize::new(0),
+            max_entry_size: AtomicUsize::new(usize::MAX),
             dr: dr::TestDr::default(),
             impatient: AtomicBool::new(false),
             nodes: Mutex::default(),
@@ -369,13 +377,16 @@ impl Cluster {
                 Expect::ModIndex(wanted) => found == Some(*wanted),
             }
         });
-        let answer = batch.answer;
-        let outcome = if holds {
-            Remembered::Applied { index, answer }
-        } else {
-            Remembered::CheckFailed
-        };
-        state.outcomes.insert(batch.request_id, outcome);
+        if batch.request_id != [0; 16] {
+            let (outcome, response) = if holds {
+                let answer = batch.answer.clone();
+                (Remembered::Applied { index, answer }, batch.answer)
+            } else {
+                (Remembered::CheckFailed, Bytes::new())
+            };
+            state.outcomes.insert(batch.request_id, outcome);
+            state.responses.insert(index, response);
+        }
         if !holds {
             return Err(StoreError::CheckFailed);
         }
@@ -385,7 +396,7 @@ impl Cluster {
         }
         for key in batch.deletes {
             state.map.remove(&key);
-            state.tombstones.insert(key);
+            state.tombstones.insert(key, index);
         }
         Ok(Committed { index, first: None })
     }
@@ -394,9 +405,10 @@ impl Cluster {
 /// Stands for the row that new keys are written to.
 const KEYRING: &[u8] = b"core/keyring";
 
-struct TestStore {
-    cluster: Arc<Cluster>,
-    id: usize,
+/// The store of node `id`. `store/contract.rs` keeps it in line with the one on Raft.
+pub(crate) struct TestStore {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) id: usize,
 }
 
 #[async_trait]
@@ -514,7 +526,39 @@ impl Store for TestStore {
         Ok(self.cluster.seen_by(self.id, found))
     }
 
-    async fn commit(
+    async fn responses_after(
+        &self,
+        index: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, Bytes)>, StoreError> {
+        Ok(self.cluster.seen_by(self.id, |state| {
+            let found = state.responses.range(index.saturating_add(1)..).take(limit);
+            found
+                .map(|(index, response)| (*index, response.clone()))
+                .collect()
+        }))
+    }
+
+    fn max_entry_size(&self) -> usize {
+        self.cluster.max_entry_size.load(Ordering::SeqCst)
+    }
+
+    async fn commit(&self, batch: StoredBatch, deadline: Instant) -> Result<Committed, StoreError> {
+        let checks = batch.checks.iter().map(|(key, _)| key.len());
+        let puts = batch
+            .puts
+            .iter()
+            .map(|(key, value)| key.len() + value.len());
+        let deletes = batch.deletes.iter().map(Vec::len);
+        let len = batch.answer.len() + checks.chain(puts).chain(deletes).sum::<usize>();
+        let max = self.max_entry_size();
+        if len > max {
+            return Err(StoreError::TooLarge { len, max });
+        }
+        self.commit_maintenance(batch, deadline).await
+    }
+
+    async fn commit_maintenance(
         &self,
         batch: StoredBatch,
         _deadline: Instant,
@@ -582,10 +626,10 @@ impl Store for TestStore {
         (leads || self.cluster.is_deposed(self.id)).then_some(1)
     }
 
-    async fn confirm_leader(&self, _term: u64, _deadline: Instant) -> Result<(), StoreError> {
+    async fn confirm_leader(&self, term: u64, _deadline: Instant) -> Result<(), StoreError> {
         self.cluster.confirmed.fetch_add(1, Ordering::SeqCst);
         let deposed = self.cluster.notices(self.id);
-        if deposed || self.leading_term().is_none() {
+        if deposed || self.leading_term() != Some(term) {
             return Err(StoreError::NotLeader);
         }
         Ok(())

@@ -13,7 +13,8 @@ use super::Cluster;
 /// So many changes between two calls lose a watch.
 pub(crate) const MAX_CHANGES: usize = 50;
 
-type Rows = BTreeMap<Vec<u8>, (u64, Bytes)>;
+/// The log index of the last change of each key, and its value unless it was deleted.
+type Rows = BTreeMap<Vec<u8>, (u64, Option<Bytes>)>;
 
 pub(super) struct TestWatch {
     cluster: Arc<Cluster>,
@@ -36,9 +37,18 @@ impl TestWatch {
 
     fn rows(&self) -> Rows {
         self.cluster.seen_by(self.id, |state| {
-            let rows = state.map.range(self.prefix.clone()..);
-            let rows = rows.take_while(|(key, _)| key.starts_with(&self.prefix));
-            rows.map(|(key, row)| (key.clone(), row.clone())).collect()
+            let is_watched = |key: &[u8]| key.starts_with(&self.prefix);
+            let deleted = state.tombstones.range(self.prefix.clone()..);
+            let deleted = deleted.take_while(|(key, _)| is_watched(key));
+            let mut rows: Rows = deleted
+                .map(|(key, index)| (key.clone(), (*index, None)))
+                .collect();
+            let stored = state.map.range(self.prefix.clone()..);
+            let stored = stored.take_while(|(key, _)| is_watched(key));
+            rows.extend(
+                stored.map(|(key, (index, value))| (key.clone(), (*index, Some(value.clone())))),
+            );
+            rows
         })
     }
 }
@@ -49,7 +59,8 @@ impl Watch for TestWatch {
         let written = now.keys().filter(|key| seen.get(*key) != now.get(*key));
         let deleted = seen.keys().filter(|key| !now.contains_key(*key));
         let changes = written.chain(deleted);
-        let changes = changes.map(|key| (key.clone(), now.contains_key(key)));
+        let exists = |key| now.get(key).is_some_and(|(_, value)| value.is_some());
+        let changes = changes.map(|key| (key.clone(), exists(key)));
         let changes: Vec<_> = changes.collect();
         if changes.len() >= MAX_CHANGES {
             return Ok(None);

@@ -501,3 +501,6 @@ pub(crate) fn hsm_error(error: HsmError) -> BarrierError {
         BarrierError::HsmUnavailable(chain(&error))
     }
 }
+
+#[cfg(test)]
+mod tests;
