@@ -84,7 +84,7 @@ const FOLDER: [&str; 5] = ["~d/", "~d/a", "~d/b/1", "~d/b/2", "~d/é"];
 async fn walked(
     store: &dyn Store,
     prefix: &str,
-    visit: fn(&[u8]) -> ControlFlow<(), Option<Vec<u8>>>,
+    visit: impl Fn(&[u8]) -> ControlFlow<(), Option<Vec<u8>>> + Send + 'static,
 ) -> Vec<String> {
     let (sender, seen) = mpsc::channel();
     let visit = Box::new(move |key: &[u8]| {

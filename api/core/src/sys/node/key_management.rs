@@ -5,7 +5,7 @@ use std::time::Instant;
 use async_trait::async_trait;
 
 use crate::{
-    ports::{ClusterError, ClusterKeys, RequestId, SealInventory, StoreError, ValueHeader},
+    ports::{ClusterError, ClusterKeys, Outer, RequestId, SealInventory, StoreError, ValueHeader},
     state::{
         rewrap::ValueCounts,
         seal_keys::{self, PhysicalKey},
@@ -48,7 +48,7 @@ pub trait NodeKeyManagement: Send + Sync {
     /// What the header of a stored value says. Does not ask the HSM.
     fn value_header(&self, _stored: &[u8]) -> ValueHeader {
         ValueHeader {
-            outer: Unrecognized,
+            outer: Outer::Unrecognized,
             version: 0,
             parts: 0,
         }

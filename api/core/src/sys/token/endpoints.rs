@@ -22,7 +22,7 @@ use crate::{
         leases::Clock,
         rights::Caller,
         token::{
-            Read, Remembered, TokenEntry, accessors, auth, end, has_family, id_behind, is_live,
+            Read, TokenEntry, accessors, auth, end, has_family, id_behind, is_live,
             read as read_entry, replace, time,
         },
     },
