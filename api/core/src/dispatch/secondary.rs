@@ -18,7 +18,7 @@ use crate::{
         core::Core,
         token::{self, Caller},
     },
-    sys::{self, Node},
+    sys::{self, LocalNode},
 };
 
 /// Patterns below `sys/` that need no token, besides those that a node serves while it is sealed.
@@ -141,13 +141,13 @@ pub(super) fn refusal(routed: &Routed<'_>) -> Option<ApiError> {
 }
 
 /// Whether `token` is a DR operation token according to the keyring that this node uses.
-pub(crate) fn is_operation_token(node: &dyn Node, token: &str) -> bool {
+pub(crate) fn is_operation_token(node: &dyn LocalNode, token: &str) -> bool {
     node.dr().is_some_and(|dr| dr.is_operation_token(token))
 }
 
 /// The holder of `token`, if a secondary accepts it from `client`.
 pub(crate) async fn operator(
-    node: &dyn Node,
+    node: &dyn LocalNode,
     core: &Core,
     token: &str,
     client: IpAddr,

@@ -6,7 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod diagnostics;
 mod level;
 pub(crate) mod mounts;
-mod node;
+pub(crate) mod node;
 pub mod reference;
 mod replication;
 pub(crate) mod seal;
@@ -19,8 +19,8 @@ use std::sync::LazyLock;
 
 use strongroom_kit::{Endpoint, Endpoints};
 
-pub use self::node::Node;
 pub(crate) use self::{
+    node::LocalNode,
     system::{At, Made, Sys},
     table::Table,
     token::TokenRole,
@@ -74,7 +74,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         seal::shares::rekey::endpoints(),
         changing_mounts(access::audits::endpoints()),
         cluster::snapshot_auto::endpoints(),
-        cluster::snapshot_locations::endpoints(),
+        cluster::snapshot_location_endpoints::endpoints(),
         cluster::backup::endpoints(),
         diagnostics::usage::endpoints(),
         diagnostics::host::endpoints(),

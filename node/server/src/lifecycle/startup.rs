@@ -149,7 +149,7 @@ pub(super) async fn start(
         readiness,
     ));
     let node = Arc::new(NodePort(Arc::clone(shared)));
-    let service = Service::for_followers(node, forwarded_settings(config, &shared.limits));
+    let service = Service::follower_api(node, forwarded_settings(config, &shared.limits));
     let calls = member_calls::handler(Arc::clone(shared));
     tokio::spawn(forwarded::serve(incoming, service, calls));
     let tasks = CriticalTasks::new(stop.clone());

@@ -22,7 +22,7 @@ pub(crate) async fn local(raft: &Raft, hsm: &Hsm, key: Vec<u8>) -> Result<ValueR
     Ok((Sha256::digest(&value).to_vec(), hsm.lacks_key_for(&value)))
 }
 
-/// See [`strongroom_core::ports::Node::confirm_unreadable`].
+/// See [`strongroom_core::ports::NodeKeyManagement::confirm_unreadable`].
 pub(crate) async fn confirm_unreadable(
     hsm: &Hsm,
     cluster: &Cluster,

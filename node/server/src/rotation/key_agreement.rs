@@ -128,7 +128,7 @@ pub(super) async fn give_up(raft: &Raft, rows: &Rows, config: &SealConfig) -> Re
     rows.commit(raft, change, &RequestId::random(), STEP).await
 }
 
-/// See [`strongroom_core::ports::Node::cancel_seal_key_change`].
+/// See [`strongroom_core::ports::NodeKeyManagement::cancel_seal_key_change`].
 pub(crate) async fn cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, ClusterError> {
     let mut outcome = Ok(Vec::new());
     for _ in 0..CANCEL_ATTEMPTS {

@@ -134,7 +134,7 @@ async fn recorded_as_behind(
     members_without(key_store, &served, is_current).await
 }
 
-/// See [`strongroom_core::ports::Node::nodes_with_old_unseal_keys`].
+/// See [`strongroom_core::ports::NodeShares::nodes_with_old_unseal_keys`].
 pub(crate) async fn with_old_unseal_keys(
     key_store: &KeyStore,
     serving: &Serving,
