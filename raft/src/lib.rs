@@ -32,16 +32,16 @@ mod recovery;
 mod types;
 mod writes;
 
+pub use self::disk::offline::OfflineState;
 #[cfg(feature = "simulation")]
 pub use crate::process::simulated;
 pub use crate::{
     disk::{
         LogContent, LogRow, ReadOnlyStores, StateRow, Stores, format0,
-        identity::{Identity, IdentityError},
-        level::{FEATURE_LEVELS, record_feature_level},
+        identity::{Identity, IdentityError, record_feature_level},
+        level::FEATURE_LEVELS,
         log::existence::{create_log, remove_unused_log},
         rocks::DatabaseSize,
-        state::offline::OfflineState,
         state::{
             Checkpoint, CheckpointRow, KeyChange, SnapshotStats, State, Watch, set_cache_size,
         },

@@ -25,7 +25,7 @@ pub(crate) fn extract(workspace: &Workspace, schema: &mut Schema) {
     let mut rocksdb = Items::new();
     rocksdb.extend((workspace.rocksdb_version.clone()).map(|one| ("version".to_owned(), one)));
     for definition in &workspace.definitions {
-        if scope::is_ignored(&[], definition) {
+        if definition.is_ignored(&[]) {
             continue;
         }
         let mut found = Found::default();
@@ -42,7 +42,7 @@ pub(crate) fn extract(workspace: &Workspace, schema: &mut Schema) {
             add_words(scope::MOUNT_TYPES, &found.mount_types);
         }
         for (list, sources) in scope::WORDS {
-            if scope::is_listed(sources, definition) {
+            if definition.is_listed(sources) {
                 add_words(list, &found.words);
             }
         }
@@ -106,17 +106,16 @@ fn is_format_constant(constant: &Definition, value: &str) -> bool {
     };
     let is_found = (is_named_so && !value.contains("env!"))
         || prefixes.any(|prefix| string.starts_with(prefix));
-    (is_found || scope::is_listed(scope::CONSTANTS, constant))
+    (is_found || constant.is_listed(scope::CONSTANTS))
         && constant.of_trait.is_empty()
-        && !scope::is_listed(scope::NOT_CONSTANTS, constant)
+        && !constant.is_listed(scope::NOT_CONSTANTS)
 }
 
 fn is_encoding(function: &Definition, body: &[String]) -> bool {
     let is_conversion = |token: &String| scope::BYTE_CONVERSIONS.contains(&token.as_str());
     let is_found =
         scope::ENCODER_NAMES.contains(&function.name.as_str()) || body.iter().any(is_conversion);
-    scope::is_listed(scope::ENCODINGS, function)
-        || (is_found && !scope::is_listed(scope::NOT_ENCODINGS, function))
+    function.is_listed(scope::ENCODINGS) || (is_found && !function.is_listed(scope::NOT_ENCODINGS))
 }
 
 /// A hash of a function's body and of the constants that it uses. The names of modules and of the workspace's types are left out.

@@ -55,13 +55,13 @@ pub(crate) fn extract(workspace: &Workspace, schema: &mut Schema) -> Result<(), 
     let mut others = Vec::new();
     for definition in &workspace.definitions {
         let is_record = contains(&handler_data, definition)
-            || scope::is_listed(scope::JSON, definition)
+            || definition.is_listed(scope::JSON)
             || (derives(&definition.attributes, "Serialize")
                 && derives(&definition.attributes, "Deserialize"));
         if is_record
             && definition.is_type()
             && !contains(&kept, definition)
-            && !scope::is_ignored(scope::NOT_STORED, definition)
+            && !definition.is_ignored(scope::NOT_STORED)
         {
             others.push((definition, writer.section(definition)?));
         }

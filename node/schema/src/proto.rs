@@ -20,7 +20,7 @@ pub(crate) fn extract(workspace: &Workspace, schema: &mut Schema) -> Result<(), 
     let mut messages = Vec::new();
     for definition in &workspace.definitions {
         let is_prost = |name| derives(&definition.attributes, name);
-        if (is_prost("Message") || is_prost("Enumeration")) && !scope::is_ignored(&[], definition) {
+        if (is_prost("Message") || is_prost("Enumeration")) && !definition.is_ignored(&[]) {
             writer.definition(definition, "")?;
             let kind = if is_prost("Message") {
                 "message"

@@ -4,8 +4,6 @@
 //! An entry of a list is a path prefix, or `CRATE NAME`. `CRATE` is the last part of the crate's directory or a name in [`OWNERS`], and `NAME` may be
 //! `Type::name`.
 
-use crate::workspace::Definition;
-
 /// Workspace members that are not part of the server.
 pub(crate) const NOT_PRODUCT: &[&str] = &["jepsen-tests", "node/schema"];
 /// The crate, or crate and component, under which the level files list the formats of a path.
@@ -54,7 +52,7 @@ pub(crate) const ROCKSDB_OPTIONS: &[&str] = &[
 ];
 
 /// Nothing in these paths is written to storage or sent to another node.
-const EXCLUDED: &[&str] = &[
+pub(crate) const EXCLUDED: &[&str] = &[
     "api/kit/src/testing.rs",
     "node/bin/",
     "node/cli/",
@@ -245,17 +243,3 @@ pub(crate) const WORDS: &[(&str, &[&str])] = &[
     ),
     ("transit key types", &["engines Kind::ALL"]),
 ];
-
-pub(crate) fn is_listed(list: &[&str], definition: &Definition) -> bool {
-    list.iter().any(|entry| match entry.split_once(' ') {
-        Some((member, name)) => {
-            member == definition.place.member() && name == definition.qualified_name()
-        }
-        None => definition.place.file.starts_with(entry),
-    })
-}
-
-/// Whether a definition is in `list`, or in a path that is excluded altogether.
-pub(crate) fn is_ignored(list: &[&str], definition: &Definition) -> bool {
-    is_listed(EXCLUDED, definition) || is_listed(list, definition)
-}

@@ -64,6 +64,19 @@ impl Place {
 }
 
 impl Definition {
+    /// Whether an entry of `list`, one of those in [`scope`], matches it.
+    pub(crate) fn is_listed(&self, list: &[&str]) -> bool {
+        list.iter().any(|entry| match entry.split_once(' ') {
+            Some((member, name)) => member == self.place.member() && name == self.qualified_name(),
+            None => self.place.file.starts_with(entry),
+        })
+    }
+
+    /// Whether it is in `list`, or in a path that is excluded altogether.
+    pub(crate) fn is_ignored(&self, list: &[&str]) -> bool {
+        self.is_listed(scope::EXCLUDED) || self.is_listed(list)
+    }
+
     /// `name`, or `Type::name`.
     pub(crate) fn qualified_name(&self) -> String {
         match self.owner.as_ref().and_then(|owner| owner.last()) {

@@ -113,7 +113,7 @@ impl Versioned {
 
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct OnDisk {
+struct OnDisk {
     version: u32,
     /// 32 hexadecimal digits.
     #[serde(with = "cluster_id")]
@@ -126,7 +126,7 @@ pub(super) struct OnDisk {
 }
 
 impl OnDisk {
-    pub(super) fn read(dir: &Path) -> Result<Self, IdentityError> {
+    fn read(dir: &Path) -> Result<Self, IdentityError> {
         let path = dir.join(FILE);
         match fs::read(&path) {
             Ok(bytes) => Self::parse(&path, &bytes),
@@ -144,7 +144,7 @@ impl OnDisk {
         serde_json::from_slice(bytes).map_err(damaged)
     }
 
-    pub(super) fn write(&self, dir: &Path) -> Result<(), IdentityError> {
+    fn write(&self, dir: &Path) -> Result<(), IdentityError> {
         let path = dir.join(FILE);
         let versioned = Versioned {
             version: self.version,
@@ -160,12 +160,12 @@ impl OnDisk {
         write_atomically(&path, &json).map_err(|source| IdentityError::Io { path, source })
     }
 
-    pub(super) fn level(&self) -> u32 {
+    fn level(&self) -> u32 {
         self.feature_level.unwrap_or(1)
     }
 
     /// For a level above 1.
-    pub(super) fn at_level(self, level: u32) -> Self {
+    fn at_level(self, level: u32) -> Self {
         Self {
             version: VERSION_WITH_LEVEL,
             feature_level: Some(level),
@@ -253,6 +253,19 @@ impl Identity {
         }
         file.write(dir)
     }
+}
+
+/// Durably records that data directory `dir` may hold data of feature level `level`. Returns the level on record, which may be higher.
+///
+/// # Errors
+/// `UnsupportedLevel` if this build cannot run at `level`; `Io` if `dir` has no identity or cannot be written.
+pub fn record_feature_level(dir: &Path, level: u32) -> Result<u32, IdentityError> {
+    let file = OnDisk::read(dir)?;
+    if file.level() >= level {
+        return Ok(file.level());
+    }
+    file.at_level(level).write(dir)?;
+    Ok(level)
 }
 
 /// Replaces `path` by a file holding `bytes`, so that after a crash it is there whole or not at all.
@@ -361,6 +374,57 @@ mod tests {
             let error = Identity::load(dir.path()).unwrap_err().to_string();
             assert!(error.contains(want), "{text}: {error}");
         }
+    }
+
+    fn directory() -> (tempfile::TempDir, Identity) {
+        let dir = tempfile::tempdir().unwrap();
+        let identity = Identity {
+            cluster_id: [7; 16],
+            raft_id: 3,
+            name: "a".to_owned(),
+        };
+        identity.save(dir.path()).unwrap();
+        (dir, identity)
+    }
+
+    fn text(dir: &Path) -> String {
+        std::fs::read_to_string(dir.join("node.json")).unwrap()
+    }
+
+    #[test]
+    fn the_level_rises_and_never_falls() {
+        let (dir, identity) = directory();
+        let (dir, first) = (dir.path(), text(dir.path()));
+        assert!(first.contains("\"version\": 1") && !first.contains("level"));
+        assert_eq!(record_feature_level(dir, 1).unwrap(), 1);
+        assert_eq!(text(dir), first);
+
+        assert_eq!(record_feature_level(dir, 2).unwrap(), 2);
+        let second = text(dir);
+        assert!(second.contains("\"version\": 2"), "{second}");
+        assert_eq!(Identity::load(dir).unwrap().as_ref(), Some(&identity));
+        identity.save(dir).unwrap();
+        assert_eq!(record_feature_level(dir, 1).unwrap(), 2);
+        assert_eq!(text(dir), second);
+    }
+
+    #[test]
+    fn a_higher_level_is_neither_recorded_nor_opened() {
+        let (dir, _) = directory();
+        let (dir, higher) = (dir.path(), FEATURE_LEVELS.end() + 1);
+        record_feature_level(dir, 2).unwrap();
+        let before = text(dir);
+        assert!(record_feature_level(dir, higher).is_err());
+        assert_eq!(text(dir), before);
+
+        let newer = format!("\"more\": 0, \"feature_level\": {higher}");
+        let newer = before.replace("\"feature_level\": 2", &newer);
+        std::fs::write(dir.join("node.json"), newer).unwrap();
+        let error = Identity::load(dir).unwrap_err();
+        assert!(
+            matches!(error, IdentityError::UnsupportedLevel { level, .. } if level == higher),
+            "{error}"
+        );
     }
 
     proptest! {

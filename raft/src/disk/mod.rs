@@ -11,6 +11,8 @@ pub(crate) mod keys;
 pub(crate) mod level;
 pub(crate) mod log;
 mod manifest;
+mod meter;
+pub(crate) mod offline;
 pub(crate) mod rocks;
 mod salvage;
 pub(crate) mod state;

@@ -17,6 +17,7 @@ use rocksdb::{
 };
 use rustix::fs::{Mode, OFlags};
 
+use super::meter::Meter;
 use crate::{
     disk::{
         identity::Identity,
@@ -172,10 +173,7 @@ pub(crate) fn open_read_only(path: &Path) -> Result<DB, OpenError> {
 
 /// Opens a database read-only and reads all blocks of its table files from the disk, which verifies their checksums. `meter` is told the
 /// size of each row.
-pub(crate) fn read_every_block(
-    path: &Path,
-    meter: &mut dyn FnMut(usize) -> io::Result<()>,
-) -> io::Result<DB> {
+pub(crate) fn read_every_block(path: &Path, meter: Meter<'_>) -> io::Result<DB> {
     manifest::check(path, false).map_err(io::Error::other)?;
     let mut options = options();
     options.set_use_direct_reads(has_direct_io(path));

@@ -14,6 +14,7 @@ mod frame;
 pub(crate) mod fuzz;
 pub(crate) mod guest;
 mod handshakes;
+mod links;
 mod network;
 mod peer;
 mod read_ahead;
@@ -25,7 +26,8 @@ mod wire;
 
 pub(crate) use self::{
     control::CallError,
-    network::{Factory, Links},
+    links::Links,
+    network::Factory,
     peer::{Dialer, Directory, Probe},
     recovery::{RecoveryPort, members_digest},
     server::{Host, Server},

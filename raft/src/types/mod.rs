@@ -97,3 +97,11 @@ pub(crate) fn age(instant: &openraft::alias::SerdeInstantOf<TypeConfig>) -> Dura
     use openraft::Instant as _;
     instant.elapsed()
 }
+
+/// Bytes of the command in an entry.
+pub(crate) fn payload_size(payload: &Payload) -> usize {
+    match payload {
+        openraft::EntryPayload::Normal(command) => command.0.len(),
+        openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => 0,
+    }
+}

@@ -7,10 +7,7 @@ use std::{
 
 use tokio::sync::{Mutex, watch};
 
-use super::{
-    backend::{Backend, NamedSeal, Place, Seal},
-    proof::FailedTrial,
-};
+use super::backend::{Backend, NamedSeal, Place, Seal};
 use crate::{
     config::{KeptBy, SealConfig},
     error::{Health, HsmError},
@@ -52,6 +49,13 @@ pub(super) struct Keys {
     pub(super) failed_trial: std::sync::Mutex<Option<FailedTrial>>,
     /// See [`Hsm::take_snapshot_key`].
     pub(super) snapshot_key: std::sync::Mutex<Option<(Arc<SecretBytes>, std::time::Instant)>>,
+}
+
+/// An unseal trial in which a seal responded, and did not decrypt the cluster's keys.
+pub(super) struct FailedTrial {
+    /// Of the seal key that was active. Its successor is not affected.
+    pub(super) fingerprint: Option<String>,
+    pub(super) why: String,
 }
 
 impl fmt::Debug for Hsm {

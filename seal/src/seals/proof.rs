@@ -3,20 +3,13 @@
 //! An HSM that fails a proof refuses all calls by itself (`pkcs11/supervisor`). A failure that only the caller's unseal trial can see
 //! is recorded here.
 
-use super::handle::Hsm;
+use super::handle::{FailedTrial, Hsm};
 use crate::{
     config::SealConfig,
     error::{Health, HsmError, unavailable},
     pkcs11::module::Module,
     sync::lock,
 };
-
-/// An unseal trial in which a seal responded, and did not decrypt the cluster's keys.
-pub(super) struct FailedTrial {
-    /// Of the seal key that was active. Its successor is not affected.
-    fingerprint: Option<String>,
-    why: String,
-}
 
 impl Hsm {
     /// Why no seal of `config` has the active key, although one responds. `None` during a mere outage. Never touches the HSM.

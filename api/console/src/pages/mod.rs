@@ -8,5 +8,6 @@ pub(crate) mod endpoints;
 pub(crate) mod login;
 pub(crate) mod namespace;
 pub(crate) mod once;
+mod rotation;
 pub(crate) mod secrets;
 pub(crate) mod tasks;

@@ -3,15 +3,13 @@
 //! The source tolerates duplicates that Strongroom cannot tell apart. If several entities have the same alias, all of them are disabled:
 //! a login could otherwise reach another user's entity.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use prost::Message as _;
 use strongroom_identity::import;
 
 use super::{
-    Restrictions, alias, alias_key, buckets,
-    groups::Groups,
-    is_in_use, make_unique,
+    Restrictions, alias, alias_key, buckets, is_in_use, make_unique,
     messages::{Alias, Entity, LocalAliases},
     mfa::Mfa,
     ms, store, without_root,
@@ -103,9 +101,10 @@ impl<'j, 'a> Entities<'j, 'a> {
         Ok(entity)
     }
 
+    /// `groups_of` gives the IDs of an entity's groups, by its number.
     pub(super) fn convert(
         &self,
-        groups: &Groups<'_, '_>,
+        groups_of: impl Fn(usize) -> BTreeSet<String>,
         policies: &Restrictions,
         mfa: &Mfa<'_, '_>,
     ) -> Result<(), Error> {
@@ -128,7 +127,7 @@ impl<'j, 'a> Entities<'j, 'a> {
                 disabled: entity.disabled,
                 external_id: entity.external_id,
                 aliases: entity.aliases.into_iter().map(alias).collect(),
-                groups: groups.of_entity(number),
+                groups: groups_of(number),
                 merged: entity.merged,
                 created: ms(entity.created),
                 updated: ms(entity.updated),

@@ -33,7 +33,7 @@ pub(crate) fn convert(job: &Job<'_, '_>, namespaces: &[SourceNamespace]) -> Resu
     let entities = Entities::survey(job, namespaces)?;
     let groups = Groups::survey(job, namespaces, &entities)?;
     groups.convert(&entities, &policies, &mfa)?;
-    entities.convert(&groups, &policies, &mfa)?;
+    entities.convert(|number| groups.of_entity(number), &policies, &mfa)?;
     mfa.finish();
     oidc::convert(job)
 }

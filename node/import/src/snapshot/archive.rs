@@ -6,7 +6,10 @@ use aws_lc_rs::digest::{Context, SHA256, digest};
 use flate2::bufread::MultiGzDecoder;
 use serde_json::Value;
 
-use super::state::{self, State};
+use super::{
+    errors::{damaged, unreadable},
+    state::{self, State},
+};
 use crate::Error;
 
 pub(super) const META: &str = "meta.json";
@@ -190,19 +193,4 @@ fn no_snapshot(why: &str) -> Error {
     Error::Damaged(format!(
         "the file is not a Raft snapshot of Vault or OpenBao: {why}"
     ))
-}
-
-pub(super) fn damaged(why: &str) -> Error {
-    Error::Damaged(format!("the snapshot is truncated or damaged: {why}"))
-}
-
-/// Only the operating system's text is shown: a decoder's may quote the file.
-pub(super) fn unreadable(error: io::Error) -> Error {
-    if error.raw_os_error().is_some() {
-        Error::Io(format!("the snapshot cannot be read: {error}"))
-    } else if error.kind() == io::ErrorKind::UnexpectedEof {
-        damaged("it ends too early")
-    } else {
-        damaged("it cannot be unpacked, or a checksum does not match")
-    }
 }

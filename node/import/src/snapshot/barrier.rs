@@ -6,7 +6,7 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde::Deserialize;
 use strongroom_kit::{Text, encoding};
 
-use super::{archive::damaged, spool::Spool};
+use super::{errors::damaged, spool::Spool};
 use crate::{
     Error,
     source::{Place, Values},

@@ -10,6 +10,7 @@
 
 mod archive;
 mod barrier;
+mod errors;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod namespaces;

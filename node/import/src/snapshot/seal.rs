@@ -7,8 +7,8 @@ use serde::Deserialize;
 use strongroom_kit::{Text, encoding};
 
 use super::{
-    archive::damaged,
     barrier::{Cipher, NONCE, is_encrypted},
+    errors::damaged,
 };
 use crate::Error;
 

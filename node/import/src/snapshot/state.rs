@@ -5,7 +5,7 @@ use std::io::{BufRead, Read as _};
 use prost::Message as _;
 
 use super::{
-    archive::{damaged, unreadable},
+    errors::{damaged, unreadable},
     seal::{self, Wrap},
     spool::{Spool, SpoolWriter},
     summary,

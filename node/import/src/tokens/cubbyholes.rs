@@ -1,63 +1,22 @@
 //! Cubbyholes, which also hold wrapped responses.
-//!
-//! A token's folder is its `cubbyhole_id`. Without one, it is the SHA-1 of the mount's UUID and the token's salted ID.
 
 use std::collections::HashMap;
 
-use aws_lc_rs::{digest, hmac};
-use strongroom_api::{
-    import::{Credential, CubbyholeSecret},
-    token::TokenEntry,
-};
+use aws_lc_rs::hmac;
+use strongroom_api::import::{Credential, CubbyholeSecret};
 
 use super::{
     Store,
-    entry::{Header, or},
+    cubbyhole_folder::{WRAP_INFO, hashed_folder},
+    entry::Header,
     is_storable,
     tree::{Status, Tree},
 };
 use crate::{
     Effect, Error,
-    error::Problem,
     job::{SourceMount, SourceNamespace},
     source::{Fate, object::Object},
 };
-
-/// What `sys/wrapping/lookup` returns. Strongroom keeps that with the token.
-const WRAP_INFO: &str = "wrapinfo";
-
-fn hashed_folder(mount: &SourceMount, salted_id: &str) -> String {
-    let text = [&mount.target.uuid, salted_id].concat();
-    let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, text.as_bytes());
-    hex::encode(hash.as_ref())
-}
-
-/// Gives a wrapping token the path and time of its response. After a rewrap, that path is not the token's own.
-pub(super) fn apply_wrap_info(
-    store: &Store<'_, '_>,
-    namespace: &SourceNamespace,
-    (name, header): (&str, &Header),
-    entry: &mut TokenEntry,
-) -> Result<(), Problem> {
-    let Some(mount) = namespace.built_in("cubbyhole") else {
-        return Ok(());
-    };
-    let folder = match header.cubbyhole_id.as_str() {
-        "" => hashed_folder(mount, name),
-        id => id.to_owned(),
-    };
-    let records = store.context.source.folder(&mount.folder);
-    let Some(value) = records.get(&format!("{folder}/{WRAP_INFO}"))? else {
-        return Ok(());
-    };
-    let mut info = Object::parse(&value)?;
-    let path: String = info.take("creation_path")?;
-    if !path.is_empty() {
-        entry.path = [namespace.path.as_str(), &path].concat();
-    }
-    entry.issued_ms = or(info.ms("creation_time")?, entry.issued_ms);
-    Ok(())
-}
 
 pub(super) fn convert(store: &Store<'_, '_>, tree: &Tree<'_>) -> Result<(), Error> {
     let ids = tree.tokens.iter().map(|it| it.header.cubbyhole_id.as_str());

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use strongroom_api::token::{ROOT_POLICY, TokenEntry};
 use strongroom_kit::{Secret, addresses};
 
-use super::{LEASES, Store, TOKENS, cubbyholes, is_storable, renewal};
+use super::{LEASES, Store, TOKENS, cubbyhole_folder::apply_wrap_info, is_storable, renewal};
 use crate::{error::Problem, job::SourceNamespace, source::object::Object};
 
 const WRAPPING_POLICY: &str = "response-wrapping";
@@ -143,7 +143,7 @@ fn complete(
     }
     let mut change = None;
     if header.is_wrapping {
-        cubbyholes::apply_wrap_info(store, namespace, (name, header), &mut entry)?;
+        apply_wrap_info(store, namespace, name, &header.cubbyhole_id, &mut entry)?;
     } else {
         let mount = store.mount(&entry.path);
         let mount = mount.ok_or_else(|| Problem::new("its auth method is not imported"))?;

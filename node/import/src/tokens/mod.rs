@@ -3,6 +3,7 @@
 //! Tokens are read twice: first to decide which of them are imported, which depends on their ancestors, and then to send them. A token is
 //! reported by its accessor, never by its ID.
 
+mod cubbyhole_folder;
 mod cubbyholes;
 mod entry;
 mod leases;

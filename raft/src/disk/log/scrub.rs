@@ -14,7 +14,7 @@ use super::{
     segments::{Segment, Segments},
 };
 use crate::{
-    disk::{keys, state::Meter},
+    disk::{keys, meter::Meter},
     process::lock,
     types::{
         Membership,

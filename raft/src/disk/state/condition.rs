@@ -15,7 +15,7 @@ use std::{
     },
 };
 
-use super::{State, generation::generation_dir, stored::without_wal};
+use super::{State, directories::generation_dir, stored::without_wal};
 use crate::{
     disk::{
         identity::write_atomically,

@@ -16,10 +16,11 @@ use std::{
 use sha2::{Digest, Sha256};
 use tokio::{sync::oneshot, time::timeout};
 
-use super::{State, condition::Condition, generation::Generation, scrub::Meter};
+use super::{State, condition::Condition, generation::Generation};
 use crate::{
     disk::{
         keys,
+        meter::Meter,
         rocks::{self, cf},
     },
     process::lock,

@@ -41,6 +41,7 @@ use crate::{
     types::{
         LogId, StoredMembership, TypeConfig,
         command::{Applied, Command, Encoded, Outcome},
+        payload_size,
     },
 };
 
@@ -127,7 +128,7 @@ impl Machine {
         let mut bytes = 0;
         while let Some(item) = entries.next().await {
             let item = item?;
-            bytes += size(&item.0.payload);
+            bytes += payload_size(&item.0.payload);
             batch.push(item);
             if batch.len() >= MAX_ENTRIES || bytes >= MAX_BYTES {
                 self.apply_batch(std::mem::take(&mut batch)).await?;
@@ -241,13 +242,6 @@ fn apply_command(
         changes.void.push(index);
     }
     Ok(applied)
-}
-
-pub(super) fn size(payload: &crate::types::Payload) -> usize {
-    match payload {
-        EntryPayload::Normal(command) => command.0.len(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-    }
 }
 
 impl RaftStateMachine<TypeConfig> for Machine {

@@ -14,16 +14,16 @@ mod checkpoint;
 mod commit;
 mod condition;
 mod digest;
+mod directories;
 mod generation;
 mod helpers;
 mod machine;
-pub(crate) mod offline;
-mod outcomes;
+pub(super) mod outcomes;
 mod replace;
 mod rows;
 mod scrub;
 pub(crate) mod snapshot;
-mod stored;
+pub(super) mod stored;
 mod stream;
 mod watches;
 
@@ -51,7 +51,8 @@ pub use self::{
 };
 use self::{
     digest::DigestRequests,
-    generation::{Generation, generations, set_current},
+    directories::{generations, set_current},
+    generation::Generation,
     helpers::Helpers,
     replace::Feed,
     rows::Look,
@@ -59,9 +60,8 @@ use self::{
 };
 pub(crate) use self::{
     digest::{DigestPoint, StateDigest},
-    generation::{current_generation, generation_dir},
+    directories::{current_generation, generation_dir},
     machine::{Core, Machine},
-    scrub::Meter,
     snapshot::{SnapshotDir, Snapshots},
     stored::{Position, live_family, read_position, read_staging, split_value},
 };

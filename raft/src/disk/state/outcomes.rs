@@ -37,7 +37,7 @@ const LONGEST_RUN: usize = 64;
 const _: () = assert!(REMEMBERED_ENTRIES <= MAX_WINDOW);
 
 /// See the module's description.
-pub(super) struct Outcomes {
+pub(crate) struct Outcomes {
     /// Reads the rows that were there when the state was opened.
     loading: Option<JoinHandle<io::Result<RequestIndex>>>,
     /// What came of that, once it has been waited for.
@@ -62,7 +62,7 @@ impl Drop for Outcomes {
 
 impl Outcomes {
     /// What `db`, which has applied up to `applied`, remembers.
-    pub(super) fn open(db: &Arc<DB>, applied: u64) -> io::Result<Self> {
+    pub(crate) fn open(db: &Arc<DB>, applied: u64) -> io::Result<Self> {
         let theirs = Arc::clone(db);
         let loading = std::thread::Builder::new()
             .name("raft-outcomes".to_owned())
@@ -82,7 +82,7 @@ impl Outcomes {
     }
 
     /// Log indexes of the commands that may have this id, the newest first, for [`get`]; mostly none.
-    pub(super) fn find(&mut self, request: &[u8; ID]) -> io::Result<Vec<u64>> {
+    pub(crate) fn find(&mut self, request: &[u8; ID]) -> io::Result<Vec<u64>> {
         Ok(self.loaded()?.candidates(request).collect())
     }
 
@@ -141,7 +141,7 @@ pub(super) fn put<'a>(
 
 /// What repetitions of a request get: of the first of the log indexes `candidates` where its command was. It may be due to be forgotten,
 /// and whoever reads while entries are applied has to look afterwards: the answer may have gone meanwhile.
-pub(super) fn get(db: &DB, request: &[u8; ID], candidates: &[u64]) -> io::Result<Option<Applied>> {
+pub(crate) fn get(db: &DB, request: &[u8; ID], candidates: &[u64]) -> io::Result<Option<Applied>> {
     let mut each = candidates.iter();
     let found = each.find_map(|index| get_at(db, request, *index).transpose());
     found.transpose()

@@ -21,7 +21,8 @@ use tokio::sync::Mutex;
 
 use super::{
     State,
-    generation::{Generation, generation_dir, generations},
+    directories::{generation_dir, generations},
+    generation::Generation,
     snapshot::{self, Meta, Received, SnapshotDir, Snapshots, blocking, remove_dir},
     stored::Position,
 };

@@ -7,13 +7,9 @@ use std::{io, path::Path};
 use super::{
     State,
     checkpoint::HeldDir,
-    snapshot::{Kept, Meta},
     stored::{Position, damaged, read_position},
 };
-use crate::{disk::rocks, types::damage::damage_in};
-
-/// Is told of the bytes that were just read. It may sleep, and ends the work by returning an error.
-pub(crate) type Meter<'a> = &'a mut dyn FnMut(usize) -> io::Result<()>;
+use crate::disk::{meter::Meter, rocks};
 
 impl State {
     /// Verifies the live state through a checkpoint, and marks it if it is damaged. Blocks.
@@ -38,76 +34,8 @@ impl State {
     }
 }
 
-impl Kept {
-    /// Verifies the snapshot, and marks it if it is damaged. Blocks.
-    pub(crate) fn scrub(&self, meter: Meter<'_>) -> io::Result<()> {
-        verify_snapshot(&self.path, &self.meta, meter).inspect_err(|error| {
-            if let Some(reason) = damage_in(error) {
-                self.mark(reason);
-            }
-        })
-    }
-}
-
-/// Verifies the snapshot in `path`, and that it covers what `meta` says. Blocks.
-pub(super) fn verify_snapshot(path: &Path, meta: &Meta, meter: Meter<'_>) -> io::Result<()> {
-    let position = verify(path, meter)?;
-    if position.applied != meta.last_log_id || position.membership != meta.last_membership {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "the snapshot does not match its metadata",
-        ));
-    }
-    Ok(())
-}
-
-fn verify(path: &Path, meter: Meter<'_>) -> io::Result<Position> {
+/// Verifies the database in `path`. Blocks.
+pub(super) fn verify(path: &Path, meter: Meter<'_>) -> io::Result<Position> {
     let db = rocks::read_every_block(path, meter)?;
     read_position(&db)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use super::*;
-    use crate::disk::{
-        Stores,
-        state::{
-            snapshot,
-            tests::{append, apply, identity, put},
-        },
-    };
-
-    /// Data blocks, filter, index, properties and footer alike.
-    #[tokio::test]
-    async fn a_flipped_bit_anywhere_in_a_snapshot_is_damage() {
-        let dir = tempfile::tempdir().unwrap();
-        let stores = Stores::open(dir.path(), &identity(1)).unwrap();
-        append(&stores.log, vec![put(0, "a"), put(1, "b")]).await;
-        apply(&stores, vec![put(0, "a"), put(1, "b")]).await;
-        let kept = snapshot::build(&stores.state).unwrap();
-        // As the receiver of a snapshot does.
-        let verify = || snapshot::prepare(&stores.state, &kept.meta, &kept.path);
-        let mut flipped = 0;
-        for entry in fs::read_dir(&kept.path).unwrap() {
-            let path = entry.unwrap().path();
-            if path.extension().is_none_or(|extension| extension != "sst") {
-                continue;
-            }
-            let intact = fs::read(&path).unwrap();
-            for at in (0..intact.len()).rev().step_by(47) {
-                let mut bytes = intact.clone();
-                bytes[at] ^= 1 << (at % 8);
-                fs::write(&path, bytes).unwrap();
-                let error = verify().expect_err(&format!("byte {at} of {}", intact.len()));
-                assert!(damage_in(&error).is_some(), "byte {at}: {error:?}");
-                flipped += 1;
-            }
-            fs::write(&path, intact).unwrap();
-        }
-        assert!(flipped > 50, "{flipped}");
-        drop(verify().unwrap());
-        stores.close().await;
-    }
 }

@@ -57,12 +57,12 @@ pub(super) fn tracked_since(stored: Option<&[u8]>, applied: u64) -> io::Result<O
     Ok((through == applied).then_some(since))
 }
 
-pub(super) fn index_of(position: &Position) -> u64 {
+pub(crate) fn index_of(position: &Position) -> u64 {
     position.applied.map_or(0, |id| id.index)
 }
 
 /// What the database has under `key` in `family`.
-pub(super) fn stored<'db>(
+pub(crate) fn stored<'db>(
     db: &'db DB,
     family: &'static str,
     key: &[u8],
@@ -71,7 +71,7 @@ pub(super) fn stored<'db>(
     stored.map_err(io::Error::other)
 }
 
-pub(super) fn index_in(stored: Option<&[u8]>) -> io::Result<Option<u64>> {
+pub(crate) fn index_in(stored: Option<&[u8]>) -> io::Result<Option<u64>> {
     let parts = stored.map(split_value).transpose()?;
     Ok(parts.map(|(mod_index, _)| mod_index))
 }

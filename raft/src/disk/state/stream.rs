@@ -31,6 +31,7 @@ use crate::{
         change::{Change, Changes, ChangesError, Effect, timeline},
         command::{Command, Op},
         epoch::Epoch,
+        payload_size,
         proto::LogIdProto,
     },
 };
@@ -236,7 +237,7 @@ async fn entries(
             return Err(ChangesError::Unavailable);
         }
         for entry in chunk {
-            let bytes = ENTRY_OVERHEAD + super::machine::size(&entry.payload);
+            let bytes = ENTRY_OVERHEAD + payload_size(&entry.payload);
             if bytes > room && !entries.is_empty() {
                 return Ok(entries);
             }

@@ -1,14 +1,11 @@
-//! A logged-in PKCS#11 context with the cluster's keys, and its health check.
+//! A logged-in PKCS#11 context with the cluster's keys.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cryptoki::{context::Pkcs11, error::Error as Pkcs11Error, session::Session, slot::Slot};
 
-use super::{crypto::KeyHandles, proof::Proving};
-use crate::{
-    config::{KeyState, SealKey},
-    error::{Fault, HsmError},
-};
+use super::crypto::KeyHandles;
+use crate::config::{KeyState, SealKey};
 
 /// A logged-in context, and the cluster's keys in it once they are known.
 pub(crate) struct Conn {
@@ -69,33 +66,4 @@ impl Conn {
 pub(crate) struct Resolved {
     pub(crate) handles: KeyHandles,
     pub(crate) key: SealKey,
-}
-
-/// Whether the HSM is well: the active key's canary opens, or, before any key is known, a session can be had.
-pub(crate) fn check(conn: &Conn) -> Result<(), Fault> {
-    check_key(conn, &conn.open_session(false)?, conn.active())
-}
-
-/// As [`check`], with the canary of `key` in `session`.
-pub(crate) fn check_key(
-    conn: &Conn,
-    session: &Session,
-    key: Option<&Resolved>,
-) -> Result<(), Fault> {
-    match key {
-        Some(key) if !Proving::new(key, session).opens_canary()? => {
-            Err(Fault::Final(HsmError::KeyForeign {
-                label: key.key.label.clone(),
-            }))
-        }
-        Some(_) => Ok(()),
-        None => {
-            session.get_session_info()?;
-            match conn.pkcs11.get_token_info(conn.slot) {
-                Err(error @ Pkcs11Error::Pkcs11(..)) => Err(error.into()),
-                // What does not parse was at least answered.
-                Ok(_) | Err(_) => Ok(()),
-            }
-        }
-    }
 }

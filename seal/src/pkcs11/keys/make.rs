@@ -17,10 +17,10 @@ use cryptoki::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    conn::{self, Conn},
+    conn::Conn,
     crypto::KeyHandles,
     find::{ById, Kind, Located, duplicate, find, locate, missing, single},
-    trial,
+    proof, trial,
 };
 use crate::{
     blob,
@@ -83,7 +83,7 @@ pub(crate) fn plan(
     wanted: &Wanted,
 ) -> Result<SealKey, Fault> {
     // A token that has just gone away may answer "no such key" to a search.
-    conn::check(conn)?;
+    proof::check(conn)?;
     let label = wanted.label.as_str();
     let id = wanted.id.as_slice();
     let aes = find(session, Kind::Aes, label, id)?;
@@ -302,7 +302,7 @@ fn with_mechanism(
 
 /// Whether the device itself answers: a module whose TPM is dead still opens sessions.
 fn check_device(conn: &Conn) -> Result<(), Fault> {
-    conn::check(conn)?;
+    proof::check(conn)?;
     match conn.open_session(false)?.generate_random_slice(&mut [0; 8]) {
         Ok(()) | Err(Pkcs11Error::Pkcs11(RvError::RandomNoRng, _)) => Ok(()),
         Err(error) if class(&error) == Class::Config => Ok(()),

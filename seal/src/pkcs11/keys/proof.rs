@@ -1,4 +1,4 @@
-//! Proofs that a handle still leads to the cluster's key.
+//! Proofs that a handle still leads to the cluster's key, and the health check of a connection.
 //!
 //! A module may fail over to another device without telling its caller, so a key that was proved at connection can be another one in
 //! the next call.
@@ -80,6 +80,35 @@ impl Cipher for Proving<'_> {
             self.require_canary()?;
         }
         Ok(plaintext)
+    }
+}
+
+/// Whether the HSM is well: the active key's canary opens, or, before any key is known, a session can be had.
+pub(crate) fn check(conn: &Conn) -> Result<(), Fault> {
+    check_key(conn, &conn.open_session(false)?, conn.active())
+}
+
+/// As [`check`], with the canary of `key` in `session`.
+pub(crate) fn check_key(
+    conn: &Conn,
+    session: &Session,
+    key: Option<&Resolved>,
+) -> Result<(), Fault> {
+    match key {
+        Some(key) if !Proving::new(key, session).opens_canary()? => {
+            Err(Fault::Final(HsmError::KeyForeign {
+                label: key.key.label.clone(),
+            }))
+        }
+        Some(_) => Ok(()),
+        None => {
+            session.get_session_info()?;
+            match conn.pkcs11.get_token_info(conn.slot) {
+                Err(error @ Pkcs11Error::Pkcs11(..)) => Err(error.into()),
+                // What does not parse was at least answered.
+                Ok(_) | Err(_) => Ok(()),
+            }
+        }
     }
 }
 

@@ -15,39 +15,28 @@
 //! - Nor is it tried under another guard of this node: they share a record for each token (`rejected`).
 //! - Logins that fail for any other reason are repeated after growing pauses: some modules answer a wrong PIN like an outage.
 //! - What this process knows counts for more than the file, which may have become unwritable; only a reset counts for more.
-//!
-//! The file is JSON, mode 0600: `{format, salt, refused: [tag…], unsettled, retry}`. A refused PIN is often a typo of the right
-//! one, so a tag is argon2id over token and PIN cut to 3 bytes: it tells that a PIN is *probably* the same and is no
-//! oracle for guessing one. A login in flight leaves no tag at all, as its PIN is most likely right.
 
 use std::{
-    fs,
-    io::{self, Write},
-    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    fs, io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
-use argon2::Argon2;
 use cryptoki::{
     error::{Error as Pkcs11Error, RvError},
     slot::TokenInfo,
 };
-use serde::{Deserialize, Serialize};
 
-use super::rejected;
+use super::{
+    guard_file::{File, Turn, folder, wait_for_turn},
+    rejected,
+};
 use crate::{
     error::{Class, HsmError, brief, class, misconfigured, to_error, unavailable},
-    secret::{SecretString, fill_random},
+    secret::SecretString,
 };
 
-const FORMAT: u32 = 1;
-const TAG_LEN: usize = 3;
-const SALT_LEN: usize = 16;
-/// Refused PINs that are remembered; the oldest is forgotten first.
-const MAX_TAGS: usize = 64;
-/// A guard file is small; anything larger is not one.
-const MAX_FILE: u64 = 64 * 1024;
 /// Logins in a row without a known outcome.
 const MAX_UNSETTLED: u8 = 2;
 /// Before the one more login after an outcome that nobody knows: long enough for most HSMs to start again. Also before a login tells
@@ -170,19 +159,6 @@ pub(super) fn outcome(answer: &Result<(), Pkcs11Error>) -> Outcome {
     }
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct File {
-    format: u32,
-    salt: String,
-    refused: Vec<String>,
-    /// Logins in a row that began and of which nobody knows how they ended.
-    #[serde(default)]
-    unsettled: u8,
-    /// Set by [`reset`]: one try is allowed even if the token says that a wrong PIN was entered.
-    retry: bool,
-}
-
 /// Lets the configured PIN be tried once more; what `strongroom operator seal-reset-pin-guard` does.
 ///
 /// `path` is the guard file; `false` when its folder is not there, so that nothing can have been refused. The file then belongs to
@@ -234,115 +210,7 @@ pub(crate) fn inform(
     File::add_refusal(path, token, pin)
 }
 
-pub(super) fn folder(path: &Path) -> &Path {
-    match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
-        _ => Path::new("."),
-    }
-}
-
-/// Keeps other processes from logging in, and from resetting, until it is dropped.
-fn lock(path: &Path) -> io::Result<fs::File> {
-    let folder = fs::File::open(folder(path))?;
-    folder.try_lock().map_err(|error| match error {
-        fs::TryLockError::WouldBlock => io::Error::new(
-            io::ErrorKind::WouldBlock,
-            "another process is logging in to the HSM",
-        ),
-        fs::TryLockError::Error(error) => error,
-    })?;
-    Ok(folder)
-}
-
-/// Takes the lock, waiting up to `timeout` for its holder.
-pub(super) fn wait_for_turn(path: &Path, timeout: Duration) -> io::Result<Turn> {
-    let (began, mut has_waited) = (Instant::now(), false);
-    loop {
-        match lock(path) {
-            Err(error)
-                if error.kind() == io::ErrorKind::WouldBlock && began.elapsed() < timeout =>
-            {
-                std::thread::sleep(Duration::from_millis(10));
-                has_waited = true;
-            }
-            locked => return locked.map(|alone| Turn { alone, has_waited }),
-        }
-    }
-}
-
 impl File {
-    fn new() -> io::Result<Self> {
-        let mut salt = [0; SALT_LEN];
-        fill_random(&mut salt).map_err(io::Error::other)?;
-        Ok(Self {
-            format: FORMAT,
-            salt: hex::encode(salt),
-            refused: Vec::new(),
-            unsettled: 0,
-            retry: false,
-        })
-    }
-
-    pub(super) fn load(path: &Path) -> io::Result<Option<Self>> {
-        let length = match fs::metadata(path) {
-            Ok(metadata) => metadata.len(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        if length > MAX_FILE {
-            return Err(io::Error::other("it is too large to be a PIN guard"));
-        }
-        let file: Self = serde_json::from_slice(&fs::read(path)?).map_err(io::Error::other)?;
-        if file.format != FORMAT {
-            return Err(io::Error::other(format!(
-                "it has format {}, and this version supports format {FORMAT}",
-                file.format
-            )));
-        }
-        Ok(Some(file))
-    }
-
-    /// Atomic and durable on return.
-    fn save(&self, path: &Path) -> io::Result<()> {
-        let temporary = path.with_extension("tmp");
-        let mut file = fs::OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        fs::File::open(folder(path))?.sync_all()
-    }
-
-    fn tag(&self, token: &str, pin: &SecretString) -> io::Result<String> {
-        let salt = hex::decode(&self.salt).map_err(io::Error::other)?;
-        // Length first, so that token and PIN cannot run into each other.
-        let mut input = zeroize::Zeroizing::new(Vec::new());
-        input.extend_from_slice(&(token.len() as u64).to_be_bytes());
-        input.extend_from_slice(token.as_bytes());
-        input.extend_from_slice(pin.expose().as_bytes());
-        let mut hash = [0; 32];
-        Argon2::default()
-            .hash_password_into(&input, &salt, &mut hash)
-            .map_err(|error| io::Error::other(error.to_string()))?;
-        Ok(hex::encode(hash.get(..TAG_LEN).unwrap_or_default()))
-    }
-
-    /// Adds `pin` to the file at `path`, whose lock the caller holds.
-    pub(super) fn add_refusal(path: &Path, token: &str, pin: &SecretString) -> io::Result<()> {
-        let mut file = Self::load(path)?.map_or_else(Self::new, Ok)?;
-        file.refuse(file.tag(token, pin)?);
-        file.save(path)
-    }
-
-    pub(super) fn has_refused(&self, token: &str, pin: &SecretString) -> io::Result<bool> {
-        // Its hash is slow.
-        Ok(!self.refused.is_empty() && self.refused.contains(&self.tag(token, pin)?))
-    }
-
     fn record(&self, token: &str, pin: &SecretString) -> io::Result<Record> {
         if self.has_refused(token, pin)? {
             return Ok(Record::Refused);
@@ -363,14 +231,6 @@ impl File {
             retry: false,
             ..self.clone()
         }
-    }
-
-    fn refuse(&mut self, tag: String) {
-        if !self.refused.contains(&tag) {
-            self.refused.push(tag);
-        }
-        let excess = self.refused.len().saturating_sub(MAX_TAGS);
-        self.refused.drain(..excess);
     }
 }
 
@@ -393,13 +253,6 @@ pub(crate) struct PinGuard {
     code: String,
     /// `Some` for the PINs of managed keys: whether they are new ones.
     new_pins: Option<bool>,
-}
-
-/// Nobody else logs in while this is held.
-pub(crate) struct Turn {
-    alone: fs::File,
-    /// Somebody else has logged in a moment ago: what the token said of its PIN before may not be true any more.
-    pub(crate) has_waited: bool,
 }
 
 /// A login that is on disk as begun, and not [settled](Login::settle) yet.
@@ -722,6 +575,7 @@ mod tests {
     use cryptoki::context::Function;
 
     use super::*;
+    use crate::pkcs11::login::guard_file::TAG_LEN;
 
     fn guard() -> (tempfile::TempDir, PinGuard) {
         let dir = tempfile::tempdir().unwrap();
@@ -1099,15 +953,5 @@ mod tests {
         drop(login);
         let mut missing = PinGuard::new(dir.path().join("no/such/dir/guard"));
         refusal(&mut missing, "1", Flags::Good);
-    }
-
-    #[test]
-    fn the_number_of_tags_is_bounded() {
-        let mut file = File::new().unwrap();
-        for n in 0..=MAX_TAGS {
-            file.refuse(format!("{n:06x}"));
-        }
-        assert_eq!(file.refused.len(), MAX_TAGS);
-        assert_eq!(file.refused.first().unwrap(), "000001");
     }
 }

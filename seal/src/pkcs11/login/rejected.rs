@@ -1,6 +1,6 @@
 //! The PINs that a token has rejected, shared by all logins of a node: seals, managed keys and their helper processes.
 //!
-//! Each token has a folder in the data directory. Its files have the format of the [guard](super::guard) and hold only tags:
+//! Each token has a folder in the data directory. Its files have the format of the [guard](super::guard_file) and hold only tags:
 //!
 //! | File | Holds | Until |
 //! |---|---|---|
@@ -20,7 +20,7 @@ use std::{
 
 use sha2::{Digest as _, Sha256};
 
-use super::guard::{File, Turn, folder, wait_for_turn};
+use super::guard_file::{File, Turn, folder, wait_for_turn};
 use crate::secret::SecretString;
 
 const FOLDER: &str = "hsm-rejected-pins";

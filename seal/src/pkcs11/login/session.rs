@@ -16,6 +16,7 @@ use cryptoki::{
 
 use super::{
     guard::{self, Flags, Outcome, PinGuard},
+    guard_file,
     rejected::Rejected,
 };
 use crate::{
@@ -53,7 +54,10 @@ pub(crate) fn log_in(
     let client = config.client_pin.as_ref();
     let (data_dir, seal_guard) = match client {
         Some(client) => (&*client.data_dir, None),
-        None => (guard::folder(&config.pin_guard), Some(&*config.pin_guard)),
+        None => (
+            guard_file::folder(&config.pin_guard),
+            Some(&*config.pin_guard),
+        ),
     };
     let rejected = Rejected::lock(data_dir, &token, seal_guard, OTHERS_LOGIN);
     let rejected = rejected.map_err(|error| guard.no_turn(&error))?;

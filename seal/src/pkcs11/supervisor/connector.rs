@@ -32,10 +32,7 @@ use crate::{
     entropy::SEED_LEN,
     error::{Fault, Health, HsmError, brief, misconfigured_fault, stopping, to_error, unavailable},
     pkcs11::{
-        keys::{
-            conn::{self, Conn},
-            find, proof,
-        },
+        keys::{conn::Conn, find, proof},
         login::{
             guard::PinGuard,
             library::{self, Locking},
@@ -349,7 +346,7 @@ impl Connector {
                 }
                 proved.map_err(to_error)?;
             }
-            None => conn::check(&conn).map_err(to_error)?,
+            None => proof::check(&conn).map_err(to_error)?,
         }
         if self.shared.config.gives_entropy {
             let session = conn.open_session(false).map_err(Fault::from);

@@ -26,8 +26,8 @@ use crate::{
     blob::{self, Which},
     error::{Class, Fault, HsmError, brief, class, misconfigured, unavailable},
     pkcs11::keys::{
-        conn::{Conn, check_key},
-        proof::{Proving, is_failed_decryption},
+        conn::Conn,
+        proof::{Proving, check_key, is_failed_decryption},
         trial,
     },
 };

@@ -10,6 +10,7 @@ use crate::{
         page::{self, Area, Mood, live_part},
         text,
     },
+    pages::rotation::{ROTATE_SEAL, rotation_warning},
     request::{
         form::Form,
         outcome::{Outcome, Stop},
@@ -19,7 +20,6 @@ use crate::{
 
 const TITLE: &str = "HSM and keys";
 const REWRAP: &str = "sys/sealwrap/rewrap";
-const ROTATE_SEAL: &str = "sys/rotate/seal";
 /// The API's path, the button, and what happens.
 const ACTS: [(&str, &str, &str); 4] = [
     (
@@ -43,19 +43,6 @@ const ACTS: [(&str, &str, &str); 4] = [
         "Scans all stored values, counts them by key, and re-encrypts those that an old key protects.",
     ),
 ];
-
-/// What an operator must know before a write to `path`; `None` if that rotates none of the cluster's keys.
-pub(crate) fn rotation_warning(path: &str) -> Option<&'static str> {
-    match path {
-        ROTATE_SEAL => Some(
-            "If the seal is an HSM, back up the new key with the HSM’s tools and make it available to every node. Existing key backups do not contain it. After the rotation, the cluster’s data and new snapshots depend on it. Keep the old key until the “HSM and keys” page shows that it may be destroyed.",
-        ),
-        "sys/rotate" | "sys/rotate/keyring" | "sys/rotate/root" | "sys/rotate/cluster-ca" => {
-            Some("This affects the whole cluster and cannot be undone.")
-        }
-        _ => None,
-    }
-}
 
 /// `/ui/cluster/keys`
 pub(crate) async fn keys(user: User) -> Outcome {

@@ -18,7 +18,7 @@ use maud::{Markup, html};
 
 pub(crate) use self::{
     audit::{audit, change as change_audit},
-    keys::{change as change_keys, keys, rotation_warning},
+    keys::{change as change_keys, keys},
     leases::{end as end_leases, leases},
     live::stream,
     node::{change as change_node, show as show_node},

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::{Place, spec::Path};
 use crate::{
     client::api::{Method, Said, at, text_at},
-    pages::cluster::rotation_warning,
+    pages::rotation::rotation_warning,
     request::{
         existence::{self, Existence},
         user::User,

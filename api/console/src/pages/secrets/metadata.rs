@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use serde_json::{Map, Value};
 
-use super::{edit, place::Place, write};
+use super::{edit, place::Place};
 use crate::{
     client::api::Said,
     layout::{
@@ -109,7 +109,7 @@ pub(super) async fn show(user: &User, place: &Place<'_>) -> Outcome {
 pub(super) async fn save(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
     let typed = Metadata::submitted(form);
     let Err(refusal) = write_changes(user, place, form, &typed).await else {
-        return Ok(write::back(place, "about"));
+        return Ok(place.back("about"));
     };
     let hidden = html! { (edit::seen(form.get("cas").parse().ok())) (baseline::carry(form)) (refusal.details) };
     render(user, place, &typed, &hidden, Some(&refusal.why))

@@ -1,7 +1,9 @@
 //! Maps a URL below `/ui/secrets/` to a secret or folder and its API path.
 
+use axum::response::{IntoResponse as _, Redirect, Response};
+
 use crate::{
-    layout::text::encoded,
+    layout::text::{encoded, with_query},
     request::user::{Mount, holds_secrets},
 };
 
@@ -56,6 +58,11 @@ impl<'u> Place<'u> {
             is_folder: name.ends_with('/'),
             inner: inner.trim_end_matches('/').to_owned(),
         }
+    }
+
+    /// Redirects to its page, which reports the action `done`.
+    pub(super) fn back(&self, done: &str) -> Response {
+        Redirect::to(&with_query(&self.address(), &[("done", done)])).into_response()
     }
 
     /// Where its page is.

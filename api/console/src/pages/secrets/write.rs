@@ -13,10 +13,7 @@ use super::{
 };
 use crate::{
     client::api::Said,
-    layout::{
-        page::{self, Area},
-        text::with_query,
-    },
+    layout::page::{self, Area},
     pages::once,
     request::{
         baseline::{self, Baseline, Edit, Refusal},
@@ -71,7 +68,7 @@ pub(super) async fn change(
         ),
     };
     user.expect(said)?;
-    Ok(back(place, done))
+    Ok(place.back(done))
 }
 
 /// Deletes the version that was shown (0: the page did not know), not one that was written since.
@@ -89,10 +86,6 @@ async fn delete(user: &User, place: &Place<'_>, shown: u64) -> Said {
         Ok(_) => user.delete(&place.api("data")).await,
         Err(said) => said,
     }
-}
-
-pub(super) fn back(place: &Place<'_>, done: &str) -> axum::response::Response {
-    Redirect::to(&with_query(&place.address(), &[("done", done)])).into_response()
 }
 
 fn more(form: &Pairs) -> Draft {
@@ -137,7 +130,7 @@ async fn create(user: &User, folder: &Place<'_>, form: &Pairs) -> Outcome {
     } else {
         let said = put(user, &place, values, Some(0)).await;
         if said.is_ok() {
-            return Ok(back(&place, "saved"));
+            return Ok(place.back("saved"));
         }
         match said.why() {
             why if why.contains(OVERTAKEN) => {
@@ -175,7 +168,7 @@ async fn fields(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
         merge_unversioned(user, place, changes, form).await
     };
     let Err(Refusal { why, details }) = saved else {
-        return Ok(back(place, "saved"));
+        return Ok(place.back("saved"));
     };
     let baseline = html! { (baseline::carry(form)) (details) };
     edit::fields(user, place, &draft, &baseline, Some(&why)).await
@@ -288,7 +281,7 @@ fn object(text: &str) -> Result<Map<String, Value>, String> {
 async fn json(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
     let mut cas = form.get("cas").parse().ok();
     let Err(Refusal { why, details }) = replace(user, place, form, &mut cas).await else {
-        return Ok(back(place, "saved"));
+        return Ok(place.back("saved"));
     };
     let baseline = html! { (baseline::carry(form)) (details) };
     edit::json(user, place, form.get("json"), cas, &baseline, Some(&why)).await

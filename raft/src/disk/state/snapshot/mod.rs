@@ -15,6 +15,7 @@
 mod counters;
 mod kept;
 mod meta;
+mod scrub;
 
 use std::{
     fs, io,
@@ -35,18 +36,16 @@ pub(crate) use self::{
 };
 use super::{
     State,
-    generation::{Generation, generation_dir, generations, set_current},
+    directories::{generation_dir, generations, set_current},
+    generation::Generation,
     helpers::Helpers,
-    scrub::verify_snapshot,
     stored::{Position, claim, flush, read_position, without_wal},
 };
 use crate::{
     disk::{
-        keys,
-        keys::{CF_META, META_FORMAT, META_INSTALLED, SNAPSHOT_META_FILE},
+        keys::{self, CF_META, META_FORMAT, META_INSTALLED, SNAPSHOT_META_FILE},
         log::LogStore,
-        rocks,
-        rocks::cf,
+        rocks::{self, cf},
     },
     process::{
         SIMULATED, fail, lock,
@@ -233,7 +232,7 @@ fn position_of(path: &Path) -> io::Result<Position> {
 pub(crate) fn prepare(state: &State, meta: &Meta, from: &Path) -> io::Result<Prepared> {
     if is_guarded() {
         let mut is_open = |_| state.generation().map(drop).map_err(io::Error::other);
-        verify_snapshot(from, meta, &mut is_open)?;
+        scrub::verify_snapshot(from, meta, &mut is_open)?;
     }
     let number = next_generation(state)?;
     let path = generation_dir(&state.dir, number);

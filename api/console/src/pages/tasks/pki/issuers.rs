@@ -1,55 +1,21 @@
 //! The CAs of a mount: their list, the page of one, and the choice of the default.
 
-use maud::{Markup, html};
+use maud::html;
 use serde_json::json;
 
 use super::{
-    setup,
+    issuer_list, setup,
     x509::{self, Certificate},
 };
 use crate::{
-    client::api::{Said, at, text_at, texts},
-    layout::text,
-    pages::tasks::{confirm::Confirmation, listing, output, task::Task},
-    request::outcome::{Outcome, Stop},
+    client::api::{at, text_at, texts},
+    pages::tasks::{confirm::Confirmation, output, task::Task},
+    request::outcome::Outcome,
 };
 
-/// Lists the issuers. The API needs no capability for this, nor for their certificates.
-pub(super) async fn all(task: &Task) -> Result<Said, Stop> {
-    task.user.expect(task.list("issuers", &[]).await)
-}
-
-/// One page of the issuers in `listed`, the default first.
-pub(super) async fn table(task: &Task, listed: &Said) -> Markup {
-    let mut ids = listed.keys();
-    ids.sort_by_key(|id| at(at(listed.field("key_info"), id), "is_default") != true);
-    let (ids, pages) = listing::paginate(task, &ids);
-    let paths: Vec<_> = ids.iter().map(|id| format!("issuer/{id}/json")).collect();
-    let issuers = task.get_all(&paths).await;
-    let now = task.user.api.now_ms();
-    let rows = html! {
-        @for (id, issuer) in ids.iter().zip(&issuers) {
-            @let info = at(listed.field("key_info"), id);
-            @let certificate = Certificate::parse(text_at(at(&issuer.body, "data"), "certificate"));
-            tr {
-                td.path { a href=(task.link("issuers", id)) { (certificate.as_ref().map_or(id.as_str(), Certificate::name)) } }
-                td.path { (text_at(info, "issuer_name")) }
-                td { @if let Some(certificate) = &certificate { (certificate.kind()) } }
-                td { @if let Some(certificate) = &certificate { (text::moment(certificate.not_after)) " " (x509::expiry_warning(certificate.not_after, now)) } }
-                td {
-                    @if at(info, "is_default") == true { span.badge.sound { "Default" } " " }
-                    @if text_at(info, "key_id").is_empty() { span.badge.soft { "No private key" } }
-                }
-            }
-        }
-    };
-    let headings = ["Common name", "Issuer name", "Type", "Expires", "Use"];
-    html! { (listing::table("Issuers", &headings, &rows)) (pages) }
-}
-
 pub(super) async fn list(task: &Task) -> Outcome {
-    let listed = all(task).await?;
-    let table = table(task, &listed).await;
+    let listed = issuer_list::all(task).await?;
+    let table = issuer_list::table(task, &listed).await;
     let choices = setup::choices(task).await;
     let content = html! {
         @if listed.keys().is_empty() { p { "This mount has no CA yet." } } @else { (table) }
@@ -69,7 +35,7 @@ pub(super) async fn show(task: &Task) -> Outcome {
         .into_iter()
         .map(str::trim)
         .collect();
-    let listed = all(task).await?;
+    let listed = issuer_list::all(task).await?;
     let info = at(listed.field("key_info"), id);
     let (is_default, has_key) = (
         at(info, "is_default") == true,

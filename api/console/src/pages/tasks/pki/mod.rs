@@ -3,6 +3,7 @@
 mod certificates;
 mod inventory;
 mod issue;
+mod issuer_list;
 mod issuers;
 mod overview;
 mod roles;

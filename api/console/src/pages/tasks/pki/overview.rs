@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 use super::{
     inventory::{self, Inventory},
-    issue, issuers, setup,
+    issue, issuer_list, setup,
     x509::SOON_DAYS,
 };
 use crate::{layout::text::with_query, pages::tasks::task::Task, request::outcome::Outcome};
@@ -15,7 +15,7 @@ const SHOWN: usize = 10;
 const STEPS: [&str; 3] = ["Set up a CA", "Create a role", "Issue certificates"];
 
 pub(super) async fn show(task: &Task) -> Outcome {
-    let listed = issuers::all(task).await?;
+    let listed = issuer_list::all(task).await?;
     if listed.keys().is_empty() {
         let choices = setup::choices(task).await;
         let content = html! {
@@ -26,7 +26,7 @@ pub(super) async fn show(task: &Task) -> Outcome {
     }
     let roles = task.list("roles", &[("limit", "1")]).await;
     let needs_role = roles.is_ok() && roles.keys().is_empty() && task.may_write("roles/").await;
-    let issuers = issuers::table(task, &listed).await;
+    let issuers = issuer_list::table(task, &listed).await;
     let inventory = Inventory::load(task, "").await?;
     let actions = html! {
         @if needs_role { a.button.main href=(with_query(&task.link("roles", ""), &[("do", "create")])) { "Create role" } }

@@ -5,7 +5,7 @@
 use maud::{Markup, html};
 use serde_json::{Value, json};
 
-use super::KEY_TYPES;
+use super::{KEY_TYPES, issuer_list};
 use crate::{
     client::api::{Said, at, text_at, texts},
     layout::{page, text::with_query},
@@ -100,7 +100,7 @@ pub(super) async fn root(task: &Task) -> Outcome {
     let own = [VALIDITY.initial("315360000"), RAISE, ISSUER_NAME];
     let fields = [&SUBJECT[..], &own, &CONSTRAINTS].concat();
     // Without a CA, the mount has issued nothing that its limit was chosen for.
-    let is_first = super::issuers::all(task).await?.keys().is_empty();
+    let is_first = issuer_list::all(task).await?.keys().is_empty();
     let form = Form {
         values: json!({ "raise_max_ttl": is_first }),
         ..Form::new(task, "Generate a root CA", "Generate root CA", &fields)

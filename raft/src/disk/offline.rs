@@ -15,12 +15,6 @@ use std::{
 use openraft::EntryPayload;
 use rocksdb::DB;
 
-use super::{
-    apply::{Changes, View},
-    current_generation, generation_dir,
-    outcomes::{self, Outcomes},
-    stored::{Position, index_in, index_of, read_position, read_staging, stored},
-};
 use crate::{
     disk::{
         DirLock,
@@ -29,6 +23,12 @@ use crate::{
         keys::{DIVERGED_FILE, LOG_DIR, STATE_DIR},
         log::ReadOnlyLog,
         rocks,
+        state::{
+            apply::{Changes, View},
+            current_generation, generation_dir,
+            outcomes::{self, Outcomes},
+            stored::{Position, index_in, index_of, read_position, read_staging, stored},
+        },
     },
     process::lock,
     types::{
@@ -99,13 +99,13 @@ impl OfflineState {
         self.position.applied.map_or(0, |id| id.leader_id.term)
     }
 
-    /// As [`State::put_count`](super::State::put_count).
+    /// As [`State::put_count`](super::state::State::put_count).
     #[must_use]
     pub fn put_count(&self) -> u64 {
         self.replayed.puts
     }
 
-    /// As [`Checkpoint::members`](super::Checkpoint::members).
+    /// As [`Checkpoint::members`](super::state::Checkpoint::members).
     #[must_use]
     pub fn members(&self) -> (Vec<(PeerInfo, bool)>, u64) {
         let stored = &self.position.membership;

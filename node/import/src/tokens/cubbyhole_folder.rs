@@ -1,0 +1,53 @@
+//! Finds a token's cubbyhole, and reads the wrapping information in it.
+//!
+//! A token's folder is its `cubbyhole_id`. Without one, it is the SHA-1 of the mount's UUID and the token's salted ID.
+
+use aws_lc_rs::digest;
+use strongroom_api::token::TokenEntry;
+
+use super::Store;
+use crate::{
+    error::Problem,
+    job::{SourceMount, SourceNamespace},
+    source::object::Object,
+};
+
+/// What `sys/wrapping/lookup` returns. Strongroom keeps that with the token.
+pub(super) const WRAP_INFO: &str = "wrapinfo";
+
+pub(super) fn hashed_folder(mount: &SourceMount, salted_id: &str) -> String {
+    let text = [&mount.target.uuid, salted_id].concat();
+    let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, text.as_bytes());
+    hex::encode(hash.as_ref())
+}
+
+/// Gives a wrapping token the path and time of its response. After a rewrap, that path is not the token's own.
+pub(super) fn apply_wrap_info(
+    store: &Store<'_, '_>,
+    namespace: &SourceNamespace,
+    name: &str,
+    cubbyhole_id: &str,
+    entry: &mut TokenEntry,
+) -> Result<(), Problem> {
+    let Some(mount) = namespace.built_in("cubbyhole") else {
+        return Ok(());
+    };
+    let folder = match cubbyhole_id {
+        "" => hashed_folder(mount, name),
+        id => id.to_owned(),
+    };
+    let records = store.context.source.folder(&mount.folder);
+    let Some(value) = records.get(&format!("{folder}/{WRAP_INFO}"))? else {
+        return Ok(());
+    };
+    let mut info = Object::parse(&value)?;
+    let path: String = info.take("creation_path")?;
+    if !path.is_empty() {
+        entry.path = [namespace.path.as_str(), &path].concat();
+    }
+    let created = info.ms("creation_time")?;
+    if created != 0 {
+        entry.issued_ms = created;
+    }
+    Ok(())
+}

@@ -1,0 +1,179 @@
+//! The file of a [PIN guard](super::guard), and the lock on its folder.
+//!
+//! The file is JSON, mode 0600: `{format, salt, refused: [tag…], unsettled, retry}`. A refused PIN is often a typo of the right
+//! one, so a tag is argon2id over token and PIN cut to 3 bytes: it tells that a PIN is *probably* the same and is no
+//! oracle for guessing one. A login in flight leaves no tag at all, as its PIN is most likely right.
+
+use std::{
+    fs,
+    io::{self, Write},
+    os::unix::fs::OpenOptionsExt as _,
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use argon2::Argon2;
+use serde::{Deserialize, Serialize};
+
+use crate::secret::{SecretString, fill_random};
+
+const FORMAT: u32 = 1;
+pub(super) const TAG_LEN: usize = 3;
+const SALT_LEN: usize = 16;
+/// Refused PINs that are remembered; the oldest is forgotten first.
+const MAX_TAGS: usize = 64;
+/// A guard file is small; anything larger is not one.
+const MAX_FILE: u64 = 64 * 1024;
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct File {
+    pub(super) format: u32,
+    pub(super) salt: String,
+    pub(super) refused: Vec<String>,
+    /// Logins in a row that began and of which nobody knows how they ended.
+    #[serde(default)]
+    pub(super) unsettled: u8,
+    /// Set by [`reset`](super::guard::reset): one try is allowed even if the token says that a wrong PIN was entered.
+    pub(super) retry: bool,
+}
+
+impl File {
+    pub(super) fn new() -> io::Result<Self> {
+        let mut salt = [0; SALT_LEN];
+        fill_random(&mut salt).map_err(io::Error::other)?;
+        Ok(Self {
+            format: FORMAT,
+            salt: hex::encode(salt),
+            refused: Vec::new(),
+            unsettled: 0,
+            retry: false,
+        })
+    }
+
+    pub(super) fn load(path: &Path) -> io::Result<Option<Self>> {
+        let length = match fs::metadata(path) {
+            Ok(metadata) => metadata.len(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        if length > MAX_FILE {
+            return Err(io::Error::other("it is too large to be a PIN guard"));
+        }
+        let file: Self = serde_json::from_slice(&fs::read(path)?).map_err(io::Error::other)?;
+        if file.format != FORMAT {
+            return Err(io::Error::other(format!(
+                "it has format {}, and this version supports format {FORMAT}",
+                file.format
+            )));
+        }
+        Ok(Some(file))
+    }
+
+    /// Atomic and durable on return.
+    pub(super) fn save(&self, path: &Path) -> io::Result<()> {
+        let temporary = path.with_extension("tmp");
+        let mut file = fs::OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&temporary)?;
+        file.write_all(&serde_json::to_vec(self)?)?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)?;
+        fs::File::open(folder(path))?.sync_all()
+    }
+
+    pub(super) fn tag(&self, token: &str, pin: &SecretString) -> io::Result<String> {
+        let salt = hex::decode(&self.salt).map_err(io::Error::other)?;
+        // Length first, so that token and PIN cannot run into each other.
+        let mut input = zeroize::Zeroizing::new(Vec::new());
+        input.extend_from_slice(&(token.len() as u64).to_be_bytes());
+        input.extend_from_slice(token.as_bytes());
+        input.extend_from_slice(pin.expose().as_bytes());
+        let mut hash = [0; 32];
+        Argon2::default()
+            .hash_password_into(&input, &salt, &mut hash)
+            .map_err(|error| io::Error::other(error.to_string()))?;
+        Ok(hex::encode(hash.get(..TAG_LEN).unwrap_or_default()))
+    }
+
+    /// Adds `pin` to the file at `path`, whose lock the caller holds.
+    pub(super) fn add_refusal(path: &Path, token: &str, pin: &SecretString) -> io::Result<()> {
+        let mut file = Self::load(path)?.map_or_else(Self::new, Ok)?;
+        file.refuse(file.tag(token, pin)?);
+        file.save(path)
+    }
+
+    pub(super) fn has_refused(&self, token: &str, pin: &SecretString) -> io::Result<bool> {
+        // Its hash is slow.
+        Ok(!self.refused.is_empty() && self.refused.contains(&self.tag(token, pin)?))
+    }
+
+    pub(super) fn refuse(&mut self, tag: String) {
+        if !self.refused.contains(&tag) {
+            self.refused.push(tag);
+        }
+        let excess = self.refused.len().saturating_sub(MAX_TAGS);
+        self.refused.drain(..excess);
+    }
+}
+
+/// Nobody else logs in while this is held.
+pub(crate) struct Turn {
+    pub(super) alone: fs::File,
+    /// Somebody else has logged in a moment ago: what the token said of its PIN before may not be true any more.
+    pub(crate) has_waited: bool,
+}
+
+pub(super) fn folder(path: &Path) -> &Path {
+    match path.parent() {
+        Some(folder) if !folder.as_os_str().is_empty() => folder,
+        _ => Path::new("."),
+    }
+}
+
+/// Keeps other processes from logging in, and from resetting, until it is dropped.
+fn lock(path: &Path) -> io::Result<fs::File> {
+    let folder = fs::File::open(folder(path))?;
+    folder.try_lock().map_err(|error| match error {
+        fs::TryLockError::WouldBlock => io::Error::new(
+            io::ErrorKind::WouldBlock,
+            "another process is logging in to the HSM",
+        ),
+        fs::TryLockError::Error(error) => error,
+    })?;
+    Ok(folder)
+}
+
+/// Takes the lock, waiting up to `timeout` for its holder.
+pub(super) fn wait_for_turn(path: &Path, timeout: Duration) -> io::Result<Turn> {
+    let (began, mut has_waited) = (Instant::now(), false);
+    loop {
+        match lock(path) {
+            Err(error)
+                if error.kind() == io::ErrorKind::WouldBlock && began.elapsed() < timeout =>
+            {
+                std::thread::sleep(Duration::from_millis(10));
+                has_waited = true;
+            }
+            locked => return locked.map(|alone| Turn { alone, has_waited }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_number_of_tags_is_bounded() {
+        let mut file = File::new().unwrap();
+        for n in 0..=MAX_TAGS {
+            file.refuse(format!("{n:06x}"));
+        }
+        assert_eq!(file.refused.len(), MAX_TAGS);
+        assert_eq!(file.refused.first().unwrap(), "000001");
+    }
+}
