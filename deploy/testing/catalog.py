@@ -53,7 +53,7 @@ STAGES = (
     Stage("samples", DEPLOYMENT, "the sample configurations", BUILD),
     Stage("alerts", DEPLOYMENT, "the Prometheus alert rules"),
     Stage("rustdoc", LINTS, "rustdoc without warnings", tier="full", alone=True),
-    Stage("public-paths", LINTS, "the public paths of earlier releases still resolve; needs the git history", tier="full", alone=True),
+    Stage("public-paths", LINTS, "the public paths of the previous release still resolve; needs the git history", tier="full", alone=True),
     Stage("quick-tests", RUST, "Rust tests that start no cluster, and one cluster test for each area", BUILD, alone=True, required=True),
     Stage("cluster-tests", RUST, "the other Rust tests, all with real clusters", BUILD, tier="integration", alone=True, required=True),
     Stage("root-tests", RUST, "Rust tests that cut networks and mount disks; needs root", BUILD, tier="integration", alone=True),

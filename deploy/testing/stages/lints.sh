@@ -109,7 +109,7 @@ run_rustdoc() {
 }
 
 prepare_public_paths() {
-  ensure_packages git
+  ensure_packages git python3
   need_compiler
 }
 run_public_paths() { skippable deploy/public-paths; }
