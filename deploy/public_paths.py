@@ -17,7 +17,6 @@ Json = dict[str, Any]
 
 # "Type annotations needed": the path resolves, and the probe gives no generic arguments.
 AMBIGUOUS = {"E0282", "E0283", "E0284", "E0790"}
-MISSING_FIELDS = "E0063"
 
 
 @dataclass(frozen=True, order=True)
@@ -26,6 +25,8 @@ class Probe:
 
     path: str
     statement: str
+    # A new field breaks a literal and removes no path, so its failure is only a note.
+    is_literal: bool = False
 
 
 class Release:
@@ -55,7 +56,7 @@ class Release:
         if kind in ("module", "enum"):
             yield from self.children(crate, item_id, path)
         if kind in ("struct", "variant"):
-            yield from self.fields(crate, details["kind"], path)
+            yield from self.fields(crate, item_id, path)
         if kind in ("struct", "enum"):
             for block_id in details["impls"]:
                 _, _, block = self.item(crate, block_id)
@@ -90,8 +91,10 @@ class Release:
             target = self.definitions[summary["kind"], *summary["path"]]
         yield from self.children(crate, target, path) if use["is_glob"] else self.walk(crate, target, new_path)
 
-    def fields(self, crate: str, shape: str | Json, path: str) -> Iterator[Probe]:
-        """A pattern for each public field, and a literal if all are public."""
+    def fields(self, crate: str, parent: int | str, path: str) -> Iterator[Probe]:
+        """The public fields of a struct or a variant, and its literal if other crates can write one."""
+        _, parent_kind, contents = self.item(crate, parent)
+        shape = contents["kind"]
         if isinstance(shape, str):
             return
         [(kind, details)] = shape.items()
@@ -102,9 +105,12 @@ class Release:
         names = [self.item(crate, field)[0] for field in ids]
         names = [name if name.isdigit() else f"r#{name}" for name in names]
         for name in names:
-            yield Probe(f"{path}::{name.removeprefix('r#')}", f"if let ::{path} {{ {name}: _, .. }} = any() {{}}")
-        if not has_private:
-            yield Probe(path, f"let _ = ::{path} {{ {', '.join(f'{name}: any()' for name in names)} }};")
+            # In a pattern, a private field is reported only if there is no other error. Variants have no private fields.
+            access = f"let value @ ::{path} {{ .. }} = any(); let _ = value.{name};"
+            pattern = f"if let ::{path} {{ {name}: _, .. }} = any() {{}}"
+            yield Probe(f"{path}::{name.removeprefix('r#')}", access if parent_kind == "struct" else pattern)
+        if not has_private and "non_exhaustive" not in str(self.crates[crate]["index"][str(parent)]["attrs"]):
+            yield Probe(path, f"let _ = ::{path} {{ {', '.join(f'{name}: any()' for name in names)} }};", is_literal=True)
 
 
 class Compiler:
@@ -135,8 +141,8 @@ class Compiler:
             sys.exit(f"rustc failed on {source}:\n{result.stderr}")
         return errors
 
-    def failures(self, probes: list[Probe], crates: list[str]) -> Iterator[tuple[Probe, str, str]]:
-        """The probes that do not compile, with the code and the text of the error."""
+    def failures(self, probes: list[Probe], crates: list[str]) -> Iterator[tuple[Probe, str]]:
+        """The probes that do not compile, each with its error."""
         source = self.work / "probes.rs"
         lines = [f"fn probe{number}() {{ {probe.statement} }}" for number, probe in enumerate(probes)]
         source.write_text("\n".join([*lines, "fn any<T>() -> T { loop {} }"]))
@@ -144,7 +150,7 @@ class Compiler:
             code = error["code"]["code"] if error["code"] else ""
             for span in error["spans"]:
                 if span["is_primary"] and code not in AMBIGUOUS:
-                    yield probes[span["line_start"] - 1], code, error["message"]
+                    yield probes[span["line_start"] - 1], error["message"]
 
 
 def check_paths(release: Release, compiler: Compiler) -> bool:
@@ -156,8 +162,8 @@ def check_paths(release: Release, compiler: Compiler) -> bool:
     for is_import in (True, False):
         batch = [probe for probe in probes if probe.statement.startswith("use ") == is_import]
         batch = [probe for probe in batch if probe.path not in missing and probe.path.rpartition("::")[0] not in missing]
-        for probe, code, message in compiler.failures(batch, list(release.crates)):
-            if code == MISSING_FIELDS:
+        for probe, message in compiler.failures(batch, list(release.crates)):
+            if probe.is_literal:
                 print(f"note: a literal of {probe.path} no longer compiles: {message}")
             else:
                 missing.setdefault(probe.path, message)
