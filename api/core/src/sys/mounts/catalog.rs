@@ -11,10 +11,7 @@ use strongroom_kit::{
 
 use crate::state::catalog::catalog;
 use crate::{
-    state::{
-        engines,
-        mounts::{ENGINE_VERSION, Mount},
-    },
+    state::mounts::{ENGINE_VERSION, Mount},
     sys::{At, Sys, Table},
 };
 
