@@ -6,7 +6,6 @@ use crate::{
     attributes::{Options, derives, segments, text, type_arguments},
     json::contains,
     schema::{Items, Schema},
-    scope,
     workspace::{Body, Definition, Workspace},
 };
 

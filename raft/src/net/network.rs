@@ -25,7 +25,7 @@ use openraft::{
 };
 
 use super::{
-    append::{Acked, Lane, SET_BACK, Session},
+    append::{Lane, SET_BACK, Session},
     control::{CallError, chain},
     links::Links,
     snapshot::{SendError, send},
