@@ -16,11 +16,10 @@ use x509_parser::{
 use zeroize::Zeroizing;
 
 use crate::{
-    certs,
-    config::Urls,
-    expiry, heavy,
+    cert_store, heavy,
     keys::{self, PrivateKey, Scheme},
-    revocation::Revocation,
+    revoked::Revocation,
+    settings::{Cluster, Urls, is_url},
     x509,
 };
 
@@ -433,7 +432,7 @@ pub(crate) async fn keep_issuer(
         issuer.usage.retain(|usage| usage != "crl-signing");
     }
     if register.issuers.is_empty() {
-        expiry::initialize(cx).await?;
+        cert_store::initialize(cx).await?;
     }
     cx.store.put(&id, &issuer)?;
     register.issuers.insert(id.clone(), name.to_owned());
@@ -456,7 +455,7 @@ pub(crate) async fn restore_revocation(
     // Another CA may have used the same serial number.
     let is_its_own = match issuer_of_crl(cx, register, &revocation.crl).await? {
         Some((_, parent)) => x509::is_signed_by(&certificate, &x509::certificate(&parent.der()?)?),
-        None => certs::find(cx, &serial).await?.as_ref() == Some(&der),
+        None => cert_store::find(cx, &serial).await?.as_ref() == Some(&der),
     };
     if is_its_own {
         issuer.revoked_at = revocation.at;
@@ -574,4 +573,42 @@ fn follow(
         }
     }
     chain
+}
+
+/// What certificates of an issuer name: its own addresses if it has some, else the mount's.
+pub(crate) async fn urls_of(cx: Cx<'_>, id: &str, issuer: &Issuer) -> Result<Urls, Failure> {
+    let mut urls = if issuer.urls.are_empty() {
+        cx.store.get::<Urls>("").await?.unwrap_or_default()
+    } else {
+        issuer.urls.clone()
+    };
+    if !urls.enable_templating {
+        return Ok(urls);
+    }
+    let cluster = cx.store.get::<Cluster>("").await?.unwrap_or_default();
+    for (field, urls) in urls.lists() {
+        for url in urls {
+            let filled = fill(url, id, &cluster);
+            if !is_url(&filled) {
+                return Err(Failure::BadRequest(format!(
+                    "error validating AIA URL information: a template in {field} does not expand to a valid URL; see config/cluster"
+                )));
+            }
+            *url = filled;
+        }
+    }
+    Ok(urls)
+}
+
+fn fill(template: &str, issuer: &str, cluster: &Cluster) -> String {
+    template
+        .replace("{{issuer_id}}", issuer)
+        .replace("{{cluster_path}}", &cluster.path)
+        .replace("{{cluster_aia_path}}", &cluster.aia_path)
+}
+
+/// The issuer that the path names, if it names one.
+pub(crate) fn issuer_in_path<'a>(cx: Cx<'a>) -> Option<&'a str> {
+    let inside = cx.request.path.strip_prefix("issuer/")?;
+    inside.split('/').next()
 }

@@ -9,15 +9,14 @@ use crate::{
     asn1::{self, Extension},
     authorities::{
         self, Issuer, NotAfter, Register, Signer, check_name, connect, keep_issuer, keep_key,
-        private_key,
+        private_key, urls_of,
     },
-    certs,
-    config::{Urls, urls_of},
-    constraints,
+    cert_store, constraints,
     issue::{self, Made, with_names},
     keys::{Kind, PrivateKey},
     renewal, revocation,
     role::{self, Role},
+    settings::Urls,
     template::{self, Template, Wanted},
     x509::{self, Csr},
 };
@@ -344,7 +343,7 @@ async fn make_root(cx: Cx<'_>, ask: Root, named: Option<&str>) -> Result<Answer,
     let scheme = key.scheme(role.signature_bits, role.use_pss);
     let der = certificate.signed(&key, scheme).await?;
     let serial_number = x509::colons(&serial);
-    certs::keep(cx, &serial_number, &der, template.not_after);
+    cert_store::keep(cx, &serial_number, &der, template.not_after);
     let (issuer_id, _) = keep_issuer(cx, &mut register, &der, issuer_name).await?;
     let mut issuer = cx.store.need::<Issuer>(&issuer_id).await?;
     issuer.revocation_signature_algorithm = scheme.name();
@@ -479,7 +478,7 @@ pub(crate) async fn sign_intermediate(
         ..ask.role()
     };
     issue::check_key(&role, &csr)?;
-    let reference = issue::issuer_in_path(cx).unwrap_or(&ask.issuer_ref);
+    let reference = authorities::issuer_in_path(cx).unwrap_or(&ask.issuer_ref);
     let signer = Signer::find(cx, reference, "issuing-certificates").await?;
     let issuer = x509::certificate(&signer.der)?;
     let length = allowed_length(&issuer, path_length(ask.max_path_length))?;
@@ -619,7 +618,7 @@ pub(crate) async fn sign_self_issued(
     if root.subject().as_raw() != root.issuer().as_raw() {
         return Err(Failure::bad("given certificate is not self-issued"));
     }
-    let reference = issue::issuer_in_path(cx).unwrap_or(&ask.issuer_ref);
+    let reference = authorities::issuer_in_path(cx).unwrap_or(&ask.issuer_ref);
     let signer = Signer::find(cx, reference, "issuing-certificates").await?;
     let issuer = x509::certificate(&signer.der)?;
     let kind = Kind::of_public(root.public_key()).map(Kind::name);

@@ -4,55 +4,16 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{Answer, Cx, Data, Failure, Kept as _, Keys, Raw};
-use zeroize::Zeroizing;
 
 use crate::{
     asn1,
     authorities::{self, Issuer, Register},
+    cert_store::{self, FOLDER},
     crl::{self, Which},
-    expiry,
     keys::Kind,
-    revocation::Revocation,
+    revoked::Revocation,
     time, x509,
 };
-
-const FOLDER: &str = "certs";
-
-/// Stores a certificate that expires at `not_after`.
-pub(crate) fn keep(cx: Cx<'_>, serial: &str, der: &[u8], not_after: i64) {
-    expiry::add(cx, serial, not_after, false);
-    let path = format!("{FOLDER}/{serial}");
-    cx.store
-        .write(path, Some(Zeroizing::new(der.to_vec())), false);
-}
-
-/// Removes one.
-pub(crate) fn forget(cx: Cx<'_>, serial: &str) {
-    cx.store.write(format!("{FOLDER}/{serial}"), None, false);
-}
-
-/// A stored certificate, in DER.
-pub(crate) async fn find(cx: Cx<'_>, serial: &str) -> Result<Option<Vec<u8>>, Failure> {
-    let found = cx.store.read(&format!("{FOLDER}/{serial}"), false).await?;
-    Ok(found.map(|der| der.to_vec()))
-}
-
-/// The same for who looks through many.
-pub(crate) async fn glance(cx: Cx<'_>, serial: &str) -> Result<Option<Vec<u8>>, Failure> {
-    crate::heavy::cooperate().await;
-    let found = cx.store.glance(&format!("{FOLDER}/{serial}"), false).await;
-    Ok(found?.map(|der| der.to_vec()))
-}
-
-/// Serial numbers of all.
-pub(crate) async fn serials(cx: Cx<'_>) -> Result<Vec<String>, Failure> {
-    cx.store.list(FOLDER).await
-}
-
-/// A serial number as it is stored: clients also write it with hyphens, or in capitals.
-pub(crate) fn normal(serial: &str) -> String {
-    serial.trim().replace('-', ":").to_ascii_lowercase()
-}
 
 /// A certificate, CA chain or CRL.
 #[derive(Default, Serialize, JsonSchema)]
@@ -110,7 +71,7 @@ pub(crate) async fn show(cx: Cx<'_>, Serial { serial }: Serial) -> Result<Data<S
         }
         "crl" => Which::Complete,
         "delta-crl" => Which::Delta,
-        serial => return stored(cx, &normal(serial)).await,
+        serial => return stored(cx, &cert_store::normal(serial)).await,
     };
     let crl = crl::current(cx, "", which).await?;
     Ok(Data(Shown {
@@ -130,7 +91,11 @@ impl Shown {
 }
 
 async fn stored(cx: Cx<'_>, serial: &str) -> Result<Data<Shown>, Failure> {
-    let mut shown = Shown::of(&find(cx, serial).await?.ok_or(Failure::NotFound)?)?;
+    let mut shown = Shown::of(
+        &cert_store::find(cx, serial)
+            .await?
+            .ok_or(Failure::NotFound)?,
+    )?;
     if let Some(revocation) = cx.store.get::<Revocation>(serial).await? {
         let register = Register::load(cx).await?;
         let issuer = authorities::issuer_of_crl(cx, &register, &revocation.crl).await?;
@@ -145,7 +110,9 @@ async fn raw(cx: Cx<'_>, serial: &str) -> Result<Vec<u8>, Failure> {
     if serial == "ca" {
         return default_issuer(cx).await?.der();
     }
-    Ok(find(cx, &normal(serial)).await?.unwrap_or_default())
+    Ok(cert_store::find(cx, &cert_store::normal(serial))
+        .await?
+        .unwrap_or_default())
 }
 
 /// The same in DER.
@@ -209,7 +176,7 @@ pub(crate) async fn revoked(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
 
 async fn page_of(cx: Cx<'_>, folder: &str) -> Result<Vec<String>, Failure> {
     let mut page = cx.page()?;
-    page.after = normal(&page.after);
+    page.after = cert_store::normal(&page.after);
     cx.store.list_page(folder, &page).await
 }
 
@@ -230,7 +197,7 @@ pub(crate) async fn detailed(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
     }
     let mut info = Map::new();
     for serial in &keys {
-        if let Some(der) = glance(cx, serial).await? {
+        if let Some(der) = cert_store::glance(cx, serial).await? {
             info.insert(serial.clone(), details(&der)?);
         }
     }

@@ -15,7 +15,7 @@ use yasna::Tag;
 
 use crate::{
     asn1::{self, AltNames, Extension},
-    names::{is_host, uri_host},
+    name_syntax::{is_host, uri_host},
     x509,
 };
 

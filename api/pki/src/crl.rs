@@ -12,13 +12,12 @@ use strongroom_kit::{Answer, Cx, Failure, Raw, Reply as _};
 
 use crate::{
     asn1::{self, Extension},
-    authorities::{Issuer, Register, Signer, private_key},
-    config::{CrlSettings, seconds, urls_of},
+    authorities::{Issuer, Register, Signer, issuer_in_path, private_key, urls_of},
     crl_cache::{self, Built, Guard, SignedCrl, Version},
     crl_entries::{Entries, Span},
     crl_log::List,
     heavy,
-    issue::issuer_in_path,
+    settings::{CrlSettings, seconds},
     time,
     x509::{self, Crl},
 };

@@ -6,7 +6,7 @@ use strongroom_kit::{Cx, Failure};
 
 use crate::{
     crl_log::{self, Change, Position},
-    heavy, revocation, time,
+    heavy, revoked, time,
     x509::Revoked,
 };
 
@@ -74,7 +74,7 @@ impl Entries {
                 return heavy::run_if(is_heavy, update).await;
             }
         }
-        let names = cx.store.list(&revocation::entries(crl)).await?;
+        let names = cx.store.list(&revoked::entries(crl)).await?;
         let (since, until) = (span.since.clone(), span.until.clone());
         let is_heavy = names.len() >= heavy::MANY_ENTRIES;
         heavy::run_if(is_heavy, move || {

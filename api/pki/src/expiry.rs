@@ -1,67 +1,35 @@
-//! Removes expired certificates and their revocations, which it finds through two indexes by expiry.
-//!
-//! Revoked certificates have an index of their own, so that a tidy of one kind does not read the other.
+//! Removes expired certificates and their revocations, which it finds through the indexes by expiry.
 
 use std::{collections::BTreeMap, time::Instant};
 
 use strongroom_kit::{Cx, Failure};
 
 use crate::{
-    certs, crl_lock,
+    cert_store, crl_lock,
     crl_log::{self, Entry},
-    revocation::{self, Revocation},
-    tidy::{self, Cutoffs},
+    expiry_index::{self, BACKFILL, REVOKED, UNREVOKED},
+    revoked::{self, Revocation},
+    tidy_bounds::{self, Cutoffs, Limits},
     time_index::{self, Backfill, Index},
     x509,
 };
 
-const UNREVOKED: Index = Index("certs");
-const REVOKED: Index = Index("revoked");
-const BACKFILL: &str = "certs";
 /// Certificates that one command removes: a revoked one takes about a kilobyte of it.
 const STEP: usize = 100;
 /// Attempts to commit a step, which conflicts with a concurrent rebuild of the same CRL.
 const ATTEMPTS: usize = 16;
-
-/// Indexes a stored certificate.
-pub(crate) fn add(cx: Cx<'_>, serial: &str, not_after: i64, is_revoked: bool) {
-    let index = if is_revoked { REVOKED } else { UNREVOKED };
-    index.add(cx, serial, not_after);
-}
-
-/// Moves a certificate to the index of revoked ones.
-pub(crate) fn mark_revoked(cx: Cx<'_>, serial: &str, not_after: i64) {
-    UNREVOKED.remove(cx, serial, not_after);
-    REVOKED.add(cx, serial, not_after);
-}
-
-/// Spares a mount without certificates the backfill.
-pub(crate) async fn initialize(cx: Cx<'_>) -> Result<(), Failure> {
-    if time_index::is_enabled(cx)
-        && Backfill::resume(cx, BACKFILL, 0).await?.is_some()
-        && certs::serials(cx).await?.is_empty()
-    {
-        skip_backfill(cx)?;
-    }
-    Ok(())
-}
-
-/// Records that all certificates are indexed.
-pub(crate) fn skip_backfill(cx: Cx<'_>) -> Result<(), Failure> {
-    Backfill::skip(cx, BACKFILL)
-}
 
 /// Indexes up to `limit` further certificates, and commits its progress. Returns whether all are indexed.
 pub(crate) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
     let Some(mut backfill) = Backfill::resume(cx, BACKFILL, limit).await? else {
         return Ok(true);
     };
-    let mut serials = certs::serials(cx).await?;
+    let mut serials = cert_store::serials(cx).await?;
     serials.retain(|serial| serial.as_str() > backfill.after());
     for serial in serials {
-        if let Some(der) = certs::glance(cx, &serial).await? {
-            let is_revoked = revocation::glance(cx, &serial).await?;
-            add(cx, &serial, x509::not_after(&der)?, is_revoked);
+        if let Some(der) = cert_store::glance(cx, &serial).await? {
+            let is_revoked = revoked::glance(cx, &serial).await?;
+            expiry_index::add(cx, &serial, x509::not_after(&der)?, is_revoked);
         }
         if !backfill.advance(cx, &serial).await? {
             return Ok(false);
@@ -69,15 +37,6 @@ pub(crate) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> 
     }
     backfill.finish(cx).await?;
     Ok(true)
-}
-
-/// How much one round of tidy does at most, for certificates and again for ACME.
-#[derive(Clone, Copy)]
-pub(crate) struct Limits {
-    /// Records that it removes.
-    pub(crate) removals: u64,
-    /// Records from before feature level 2 that it indexes.
-    pub(crate) backfill: usize,
 }
 
 /// The removal of expired certificates.
@@ -151,12 +110,12 @@ impl Sweep {
 
     /// As [`Sweep::run`] at feature level 1, which has no index.
     async fn scan(&mut self, cx: Cx<'_>, limit: u64) -> Result<bool, Failure> {
-        for serial in certs::serials(cx).await? {
+        for serial in cert_store::serials(cx).await? {
             let candidate = Candidate::read(cx, serial, None).await?;
             if let Some(not_after) = candidate.not_after
                 && (self.is_due(not_after, false) || self.is_due(not_after, true))
             {
-                let is_revoked = revocation::glance(cx, &candidate.serial).await?;
+                let is_revoked = revoked::glance(cx, &candidate.serial).await?;
                 if self.is_due(not_after, is_revoked)
                     && !self.nominate(cx, candidate, limit).await?
                 {
@@ -199,7 +158,7 @@ impl Sweep {
     async fn commit(&mut self, cx: Cx<'_>) -> Result<(), Failure> {
         let _guard = crl_lock::acquire(cx).await;
         for _ in 0..ATTEMPTS {
-            if tidy::is_cancelled(cx, self.pending).await? {
+            if tidy_bounds::is_cancelled(cx, self.pending).await? {
                 self.is_cancelled = true;
                 self.step.clear();
                 return Ok(());
@@ -233,15 +192,15 @@ impl Sweep {
             };
             let revocation = cx.store.get::<Revocation>(serial).await?;
             if !self.is_due(not_after, revocation.is_some()) {
-                add(cx, serial, not_after, revocation.is_some());
+                expiry_index::add(cx, serial, not_after, revocation.is_some());
                 continue;
             }
             if let Some(revocation) = revocation {
-                let entry = revocation::forget(cx, serial, &revocation);
+                let entry = revoked::forget(cx, serial, &revocation);
                 crls.entry(revocation.crl).or_default().push(entry);
                 revocations += 1;
             }
-            certs::forget(cx, serial);
+            cert_store::forget(cx, serial);
             certificates += 1;
         }
         for (crl, removed) in crls {
@@ -257,7 +216,7 @@ impl Candidate {
         serial: String,
         entry: Option<(Index, i64)>,
     ) -> Result<Self, Failure> {
-        let stored = certs::glance(cx, &serial).await?;
+        let stored = cert_store::glance(cx, &serial).await?;
         Ok(Self {
             not_after: stored.map(|der| x509::not_after(&der)).transpose()?,
             serial,

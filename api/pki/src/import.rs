@@ -9,16 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use strongroom_kit::{Cx, Failure, Fields, fields, pem};
 
-pub use crate::acme::import::{
-    AcmeAccount, acme_account, acme_binding, acme_certificate, acme_settings,
-};
 use crate::{
     authorities::{Issuer, Register, USAGES, connect, crl_of, put_key},
-    certs,
-    config::Urls,
-    crl_log, expiry,
+    cert_store, crl_log, expiry_index,
     keys::PrivateKey,
-    revocation, x509,
+    revoked,
+    settings::Urls,
+    x509,
+};
+
+pub use crate::acme::import::{
+    AcmeAccount, acme_account, acme_binding, acme_certificate, acme_settings,
 };
 
 /// Stands for the CRL of revocations that no issuer publishes.
@@ -173,7 +174,7 @@ impl Authorities {
         let default = self.issuers.get(&self.register.default_issuer);
         let publisher = signer.or(default.filter(|_| is_orphan));
         let crl = publisher.map_or(NO_CRL, |it| it.crl.as_str()).to_owned();
-        certs::keep(cx, &serial, der, not_after);
+        cert_store::keep(cx, &serial, der, not_after);
         self.list(cx, serial, not_after, crl, at_ms)?;
         self.orphans += u64::from(is_orphan);
         Ok(())
@@ -189,7 +190,7 @@ impl Authorities {
     pub fn add_certificate(&self, cx: Cx<'_>, der: &[u8]) -> Result<(), Failure> {
         let (serial, not_after) = serial_and_expiry(der)?;
         if !self.revoked.contains(&serial) {
-            certs::keep(cx, &serial, der, not_after);
+            cert_store::keep(cx, &serial, der, not_after);
         }
         Ok(())
     }
@@ -209,7 +210,7 @@ impl Authorities {
         }
         connect(cx, &mut self.register, None).await?;
         self.order_chains(cx).await?;
-        expiry::skip_backfill(cx)?;
+        expiry_index::skip_backfill(cx)?;
         self.register.save(cx)
     }
 
@@ -254,7 +255,7 @@ impl Authorities {
         crl: String,
         at_ms: u64,
     ) -> Result<(), Failure> {
-        revocation::put(cx, &serial, not_after, &crl, at_ms)?;
+        revoked::put(cx, &serial, not_after, &crl, at_ms)?;
         let state = self.crls.entry(crl).or_default();
         state.latest_ms = state.latest_ms.max(at_ms);
         state.size += 1;

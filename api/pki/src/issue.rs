@@ -13,10 +13,8 @@ use zeroize::Zeroizing;
 
 use crate::{
     asn1::{self, Extension},
-    authorities::{NotAfter, Signer},
-    certs,
-    config::urls_of,
-    constraints,
+    authorities::{NotAfter, Signer, issuer_in_path, urls_of},
+    cert_store, constraints,
     keys::{Kind, PrivateKey},
     revocation,
     role::{self, Role},
@@ -260,12 +258,6 @@ with_names! {
         /// Adds a Basic Constraints extension with `CA:FALSE` to the certificate.
         basic_constraints_valid_for_non_ca: bool,
     }
-}
-
-/// The issuer that the path names, if it names one.
-pub(crate) fn issuer_in_path<'a>(cx: Cx<'a>) -> Option<&'a str> {
-    let inside = cx.request.path.strip_prefix("issuer/")?;
-    inside.split('/').next()
 }
 
 async fn role_of(cx: Cx<'_>, name: &str) -> Result<Role, Failure> {
@@ -611,7 +603,7 @@ impl Made<'_> {
         let der = certificate.signed(key, scheme).await?;
         let serial = x509::colons(&serial);
         if !self.role.no_store {
-            certs::keep(cx, &serial, &der, self.template.not_after);
+            cert_store::keep(cx, &serial, &der, self.template.not_after);
         }
         Ok((serial, der))
     }

@@ -15,10 +15,11 @@ use crate::{
         Issuer, NotAfter, Register, USAGES, chain, check_name, connect, keep_issuer, keep_key,
         restore_revocation,
     },
-    config::Urls,
     heavy,
     keys::{Kind, PrivateKey, Scheme},
-    renewal, revocation, time, x509,
+    renewal, revocation,
+    settings::Urls,
+    time, x509,
 };
 
 /// Selects an issuer.

@@ -15,8 +15,8 @@ use yasna::{ASN1Result, BERReaderSeq, DERWriter, Tag, construct_der, models::Obj
 use crate::{
     asn1::{self, Known, bytes, known, long_time, sequence},
     authorities::{Issuer, Register, Signer, private_key},
-    config::{CrlSettings, seconds},
-    revocation::Revocation,
+    revoked::Revocation,
+    settings::{CrlSettings, seconds},
     time, x509,
 };
 

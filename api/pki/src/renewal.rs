@@ -12,7 +12,7 @@ use x509_parser::{
 use crate::{
     asn1::Subject,
     authorities::{Issuer, Register},
-    certs,
+    cert_store,
     x509::{self, Csr},
 };
 
@@ -97,12 +97,12 @@ impl<'a> Search<'a> {
 
     /// Returns whether they were few enough to be searched.
     async fn stored_certificates(&mut self, cx: Cx<'_>) -> Result<bool, Failure> {
-        let serials = certs::serials(cx).await?;
+        let serials = cert_store::serials(cx).await?;
         if serials.len() > MAX_SEARCHED {
             return Ok(false);
         }
         for serial in serials {
-            if let Some(der) = certs::glance(cx, &serial).await? {
+            if let Some(der) = cert_store::glance(cx, &serial).await? {
                 self.consider(&der, false)?;
             }
         }

@@ -1,39 +1,21 @@
-//! Revokes certificates, and keeps the records from which CRLs are built.
+//! Revokes certificates.
 //!
 //! A revocation writes a few small values and raises the issuer's CRL number. The CRL itself is built when a client requests it.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Kept, Lease, pem, store::nothing};
+use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Lease, pem};
 
 use crate::{
     authorities::{Issuer, Register},
-    certs,
-    config::CrlSettings,
-    crl_lock,
-    crl_log::{self, Entry, List},
-    expiry,
+    cert_store, crl_lock,
+    crl_log::{self, List},
+    expiry_index,
     keys::PrivateKey,
+    revoked::{self, Revocation},
+    settings::CrlSettings,
     time, x509,
 };
-
-/// That a certificate is revoked.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Revocation {
-    /// Milliseconds since the Unix epoch.
-    pub(crate) at: u64,
-    /// The list that it is in.
-    pub(crate) crl: String,
-}
-
-impl Kept for Revocation {
-    const FOLDER: &str = "revoked";
-}
-
-/// The names of the values here say everything: serial number, comma, time.
-pub(crate) fn entries(crl: &str) -> String {
-    ["listed/", crl].concat()
-}
 
 /// Has the complete list of an issuer made anew.
 pub(crate) async fn renew(cx: Cx<'_>, crl: &str) -> Result<(), Failure> {
@@ -127,41 +109,7 @@ pub(crate) async fn add(
 ) -> Result<Revocation, Failure> {
     let completes = !CrlSettings::load(cx).await?.auto_rebuild;
     let list = crl_log::record(cx, crl, Some(serial), Vec::new(), completes).await?;
-    put(cx, serial, not_after, crl, list.latest().at)
-}
-
-/// Stores a revocation of the time `at`. The caller must record it in the state of its CRL.
-pub(crate) fn put(
-    cx: Cx<'_>,
-    serial: &str,
-    not_after: i64,
-    crl: &str,
-    at: u64,
-) -> Result<Revocation, Failure> {
-    let name = format!("{}/{serial},{at}", entries(crl));
-    cx.store.write(name, Some(nothing()), false);
-    expiry::mark_revoked(cx, serial, not_after);
-    let crl = crl.to_owned();
-    let revocation = Revocation { at, crl };
-    cx.store.put(serial, &revocation)?;
-    Ok(revocation)
-}
-
-/// Whether a certificate is revoked, without making that a condition of the request.
-pub(crate) async fn glance(cx: Cx<'_>, serial: &str) -> Result<bool, Failure> {
-    let path = format!("{}/{serial}", Revocation::FOLDER);
-    Ok(cx.store.glance(&path, false).await?.is_some())
-}
-
-/// Forgets that a certificate was revoked, once it has expired. The caller must record the returned entry as removed from its CRL.
-pub(crate) fn forget(cx: Cx<'_>, serial: &str, known: &Revocation) -> Entry {
-    cx.store.remove::<Revocation>(serial);
-    let name = format!("{}/{serial},{}", entries(&known.crl), known.at);
-    cx.store.write(name, None, false);
-    Entry {
-        serial: serial.to_owned(),
-        at: known.at,
-    }
+    revoked::put(cx, serial, not_after, crl, list.latest().at)
 }
 
 /// The number of revocations on `crl`, of which this request has added `added`. Those from feature level 1 are counted once.
@@ -171,7 +119,7 @@ async fn size(cx: Cx<'_>, crl: &str, added: usize) -> Result<usize, Failure> {
         return Ok(usize::try_from(size).unwrap_or(usize::MAX));
     }
     // Whatever changes the listing also changes `list`, on which the request is conditional.
-    let size = cx.store.list(&entries(crl)).await?.len() + added;
+    let size = cx.store.list(&revoked::entries(crl)).await?.len() + added;
     if cx.store.feature_level() >= Feature::VaultSettings.level() {
         list.size = u64::try_from(size).ok();
         cx.store.put(crl, &list)?;
@@ -207,7 +155,7 @@ pub(crate) fn lease(cx: Cx<'_>, serial_number: String, not_after: i64) -> Result
 
 /// Revokes the certificate of a lease that has ended, unless it has expired with it.
 pub(crate) async fn end_lease(cx: Cx<'_>, leased: Leased) -> Result<(), Failure> {
-    let Some(der) = certs::find(cx, &leased.serial_number).await? else {
+    let Some(der) = cert_store::find(cx, &leased.serial_number).await? else {
         return Ok(());
     };
     if has_expired(cx, &der)? {
@@ -269,8 +217,8 @@ async fn meant(cx: Cx<'_>, serial: &str, pem: &str) -> Result<(String, Vec<u8>),
             Ok((serial, der))
         }
         (serial, "") => {
-            let serial = certs::normal(serial);
-            let der = certs::find(cx, &serial).await?.ok_or_else(|| {
+            let serial = cert_store::normal(serial);
+            let der = cert_store::find(cx, &serial).await?.ok_or_else(|| {
                 Failure::BadRequest(format!("certificate with serial {serial} not found."))
             })?;
             Ok((serial, der))
@@ -297,11 +245,11 @@ async fn prepare(cx: Cx<'_>, (serial, der): (String, Vec<u8>)) -> Result<Answer,
         )));
     }
     let revocation = revoke(cx, &serial, &der).await?;
-    if certs::find(cx, &serial).await?.is_none() {
+    if cert_store::find(cx, &serial).await?.is_none() {
         // So that it can be looked at.
         let not_after = x509::not_after(&der)?;
-        certs::keep(cx, &serial, &der, not_after);
-        expiry::mark_revoked(cx, &serial, not_after);
+        cert_store::keep(cx, &serial, &der, not_after);
+        expiry_index::mark_revoked(cx, &serial, not_after);
     }
     if settings.size_limit().is_some() && !settings.auto_rebuild && !settings.disable {
         let size = size(cx, &revocation.crl, usize::from(is_new)).await?;

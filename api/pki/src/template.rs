@@ -11,10 +11,11 @@ use yasna::models::ObjectIdentifier;
 use crate::{
     asn1::{self, AltNames, Extension, Known, Subject},
     authorities::{NotAfter, Signer},
-    config::Urls,
     keys,
-    names::{Rules, is_dns_name, other_names, uri_host},
+    name_syntax::{is_dns_name, uri_host},
+    names::{Rules, other_names},
     role::{self, Role},
+    settings::Urls,
     time,
     x509::{self, Csr},
 };

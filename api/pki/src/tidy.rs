@@ -7,15 +7,16 @@ use std::time::{Duration, Instant};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Seconds};
+use strongroom_kit::{Answer, Cx, Data, Failure, Kept};
 
 use crate::{
     acme,
     authorities::{Issuer, Register, connect},
-    auto_tidy::Auto,
-    certs,
-    expiry::{Limits, Sweep},
-    revocation::Revocation,
+    cert_store,
+    expiry::Sweep,
+    revoked::Revocation,
+    tidy_bounds::{Cutoffs, Limits, is_cancelled},
+    tidy_settings::{Auto, NOTHING, Tidy, cutoff},
     time, time_index, x509,
 };
 
@@ -41,92 +42,6 @@ const UNLIMITED: Limits = Limits {
 
 /// How long a request removes certificates. Its steps queue with revocations, so their number does not bound that.
 const REQUEST_TIME: Duration = Duration::from_secs(20);
-
-/// Options of a tidy operation.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(crate) struct Tidy {
-    /// Deletes expired certificates that are not revoked from storage.
-    pub(crate) tidy_cert_store: bool,
-    /// Deletes expired revoked certificates from storage and from the CRL.
-    pub(crate) tidy_revoked_certs: bool,
-    /// Older name of `tidy_revoked_certs`.
-    pub(crate) tidy_revocation_list: bool,
-    /// Deletes expired issuers, except the default issuer. Their keys are kept.
-    pub(crate) tidy_expired_issuers: bool,
-    /// Accepted for compatibility with Vault. Has no effect.
-    pub(crate) tidy_invalid_certs: bool,
-    /// Accepted for compatibility with Vault. Has no effect.
-    pub(crate) tidy_move_legacy_ca_bundle: bool,
-    /// Accepted for compatibility with Vault. Has no effect.
-    pub(crate) tidy_revoked_cert_issuer_associations: bool,
-    /// Deletes expired ACME orders, and ACME accounts that have no orders or certificates left.
-    pub(crate) tidy_acme: bool,
-    /// How long a certificate is kept after it expires.
-    pub(crate) safety_buffer: Seconds,
-    /// How long a revoked certificate is kept after it expires. Defaults to `safety_buffer`.
-    pub(crate) revoked_safety_buffer: Option<Seconds>,
-    /// How long an issuer is kept after it expires.
-    pub(crate) issuer_safety_buffer: Seconds,
-    /// How long an ACME account is kept after it was created or revoked, and after its last certificate expired.
-    pub(crate) acme_account_safety_buffer: Seconds,
-    /// Accepted for compatibility with Vault. Has no effect.
-    #[schemars(extend("format" = "duration"))]
-    pub(crate) pause_duration: String,
-    /// Accepted for compatibility with Vault. Has no effect.
-    pub(crate) page_size: u64,
-}
-
-impl Default for Tidy {
-    fn default() -> Self {
-        Self {
-            tidy_cert_store: false,
-            tidy_revoked_certs: false,
-            tidy_revocation_list: false,
-            tidy_expired_issuers: false,
-            tidy_invalid_certs: false,
-            tidy_move_legacy_ca_bundle: false,
-            tidy_revoked_cert_issuer_associations: false,
-            tidy_acme: false,
-            safety_buffer: Seconds(259_200),
-            revoked_safety_buffer: None,
-            issuer_safety_buffer: Seconds(31_536_000),
-            acme_account_safety_buffer: Seconds(2_592_000),
-            pause_duration: "0s".to_owned(),
-            page_size: 1000,
-        }
-    }
-}
-
-impl Tidy {
-    fn revoked_buffer(&self) -> Seconds {
-        self.revoked_safety_buffer.unwrap_or(self.safety_buffer)
-    }
-
-    fn cutoffs(&self, cx: Cx<'_>) -> Cutoffs {
-        let tidies_revoked = self.tidy_revoked_certs || self.tidy_revocation_list;
-        Cutoffs {
-            certificates: self.tidy_cert_store.then(|| cutoff(cx, self.safety_buffer)),
-            revoked: tidies_revoked.then(|| cutoff(cx, self.revoked_buffer())),
-            acme: self
-                .tidy_acme
-                .then(|| cutoff(cx, self.acme_account_safety_buffer)),
-        }
-    }
-
-    pub(crate) fn wants_something(&self) -> bool {
-        self.tidy_cert_store
-            || self.tidy_revoked_certs
-            || self.tidy_revocation_list
-            || self.tidy_expired_issuers
-            || self.tidy_invalid_certs
-            || self.tidy_move_legacy_ca_bundle
-            || self.tidy_revoked_cert_issuer_associations
-            || self.tidy_acme
-    }
-}
-
-pub(crate) const NOTHING: &str = "nothing to tidy: set at least one of tidy_cert_store, tidy_revoked_certs, tidy_invalid_certs, tidy_expired_issuers, tidy_move_legacy_ca_bundle and tidy_acme";
 
 /// Result of the last tidy operation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -196,28 +111,10 @@ pub(crate) async fn status(cx: Cx<'_>, (): ()) -> Result<Data<Status>, Failure> 
     let auto = cx.store.get::<Auto>("").await?;
     if auto.is_some_and(|auto| auto.maintain_stored_certificate_counts) {
         let count = |names: Vec<String>| u64::try_from(names.len()).ok();
-        status.current_cert_store_count = count(certs::serials(cx).await?);
+        status.current_cert_store_count = count(cert_store::serials(cx).await?);
         status.current_revoked_cert_count = count(cx.store.names::<Revocation>("").await?);
     }
     Ok(Data(status))
-}
-
-/// Records that expired before these times are removed, in seconds since the Unix epoch; `None`: none of that kind are. Stored while a
-/// request continues in the background.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Cutoffs {
-    certificates: Option<i64>,
-    revoked: Option<i64>,
-    acme: Option<i64>,
-}
-
-impl Kept for Cutoffs {
-    const FOLDER: &str = "tidy-pending";
-}
-
-/// Whether the operation `pending` has been cancelled or replaced. The transaction becomes conditional on that.
-pub(crate) async fn is_cancelled(cx: Cx<'_>, pending: Option<Cutoffs>) -> Result<bool, Failure> {
-    Ok(pending.is_some() && cx.store.get::<Cutoffs>("").await? != pending)
 }
 
 /// `tidy`. It replaces an operation that continues in the background.
@@ -268,10 +165,6 @@ fn accepted() -> Answer {
 
 const UNFINISHED: &str =
     "more certificates may have expired than one request removes: run tidy again";
-
-fn cutoff(cx: Cx<'_>, buffer: Seconds) -> i64 {
-    time::seconds(cx.request.now_ms).saturating_sub_unsigned(buffer.0)
-}
 
 /// Tidies with no limit but `until`, and returns whether it has finished. It keeps the status of a request that is still running.
 pub(crate) async fn completely(cx: Cx<'_>, ask: &Tidy, until: Instant) -> Result<bool, Failure> {

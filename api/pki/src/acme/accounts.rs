@@ -1,74 +1,19 @@
 //! Accounts: a key and contact addresses.
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::json;
-use strongroom_kit::{Answer, Cx, Failure, Kept, made};
+use strongroom_kit::{Answer, Cx, Failure, made};
 
 use super::{
+    bindings::Binding,
+    directory::Directory,
     from_level_2,
     jws::{Jwk, Jws},
-    request::{
-        Directory, Kind, Outcome, Problem, Refused, account_of, by_account, by_key, finish,
-        json_answer, name_of,
-    },
+    problem::{Kind, Outcome, Problem, Refused},
+    records::{Account, AccountKey},
+    request::{account_of, by_account, by_key, finish, json_answer, name_of},
     schedule,
-    settings::Binding,
 };
-
-/// An account.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Account {
-    pub(super) key: Jwk,
-    /// `valid`, `deactivated` or `revoked`.
-    pub(super) status: String,
-    pub(super) contact: Vec<String>,
-    /// Id of the binding that it was made by.
-    pub(super) eab: Option<String>,
-    /// Milliseconds since the Unix epoch.
-    pub(super) created_ms: u64,
-    /// The only directory that it is valid in, as `roles/web/acme/`. `None`: it was created at feature level 1, and is valid in all.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) directory: Option<String>,
-    /// When its binding was created.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) eab_created_ms: Option<u64>,
-    /// When an operator revoked it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) revoked_ms: Option<u64>,
-}
-
-impl Account {
-    /// When it was revoked, or else created, in seconds since the Unix epoch.
-    pub(super) fn changed_at(&self) -> i64 {
-        crate::time::seconds(self.revoked_ms.unwrap_or(self.created_ms))
-    }
-
-    pub(super) fn check_directory(&self, directory: &Directory) -> Result<(), Problem> {
-        if self
-            .directory
-            .as_ref()
-            .is_none_or(|own| *own == directory.path)
-        {
-            return Ok(());
-        }
-        let why = "the account belongs to a different ACME directory";
-        Err(Problem::new(Kind::Malformed, why))
-    }
-}
-
-impl Kept for Account {
-    const FOLDER: &str = "acme/account";
-}
-
-/// Finds an account by its key.
-#[derive(Serialize, Deserialize)]
-pub(super) struct AccountKey {
-    pub(super) account: String,
-}
-
-impl Kept for AccountKey {
-    const FOLDER: &str = "acme/key";
-}
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

@@ -15,11 +15,12 @@ use tokio::{
 };
 
 use super::{
-    accounts::Account,
+    directory::{Directory, id_in_path},
     jws::{Jws, encode},
-    orders::{Authorization, Order, authorization_of, challenge_of, id_in_path},
+    problem::{Kind, Outcome, Problem, Refused},
     reach::Reach,
-    request::{Directory, Kind, Outcome, Problem, Refused, by_account, finish, json_answer},
+    records::{Account, Authorization, Order, authorization_of, challenge_of},
+    request::{by_account, finish, json_answer},
     targets::Local,
 };
 use crate::{

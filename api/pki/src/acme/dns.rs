@@ -15,7 +15,7 @@ use hickory_resolver::{
 };
 use tokio::{net::lookup_host, time::timeout};
 
-use super::request::{Kind, Problem};
+use super::problem::{Kind, Problem};
 
 /// For one query to the name servers. It is repeated once.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);

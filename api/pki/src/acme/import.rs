@@ -3,13 +3,13 @@
 use strongroom_kit::{Cx, Failure, Fields, fields};
 
 use super::{
-    accounts::{Account, AccountKey},
+    bindings::Binding,
     jws::{Jwk, encode},
-    orders::Owner,
     reach,
+    records::{Account, AccountKey, Owner},
     request::{keep_nonce_key, name_of},
     schedule,
-    settings::{Binding, Settings},
+    settings::Settings,
     targets::Local,
 };
 use crate::import::serial_and_expiry;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use x509_parser::{prelude::FromDer as _, public_key::RSAPublicKey, x509::SubjectPublicKeyInfo};
 
-use super::request::{Kind, Problem};
+use super::problem::{Kind, Problem};
 
 /// A JSON Web Signature (JWS) in flattened JSON serialization.
 #[derive(Default, Deserialize, JsonSchema)]

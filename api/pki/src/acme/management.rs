@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure};
 
 use super::{
-    accounts::Account,
-    orders::{Order, place, status},
+    orders::status,
+    records::{Account, Order, place},
 };
 use crate::time;
 

@@ -2,9 +2,10 @@
 //!
 //! | file | |
 //! |---|---|
-//! | `jws.rs` | signed requests, keys of accounts |
-//! | `request.rs` | what every request has in common: nonce, account, answer, problem |
-//! | `settings.rs` | what an operator allows; external account binding |
+//! | `problem.rs`, `jws.rs` | errors; signed requests, keys of accounts |
+//! | `settings.rs`, `records.rs` | what an operator allows; stored accounts, orders and authorizations |
+//! | `directory.rs`, `request.rs` | what every request has in common: its directory; nonce, account, answer |
+//! | `config.rs`, `bindings.rs` | the endpoints for the settings; external account binding |
 //! | `accounts.rs`, `orders.rs` | accounts; orders, authorizations, certificates |
 //! | `challenges.rs`, `reach.rs`, `dns.rs` | the proof; reaching the machine that gives it; DNS lookups |
 //! | `management.rs`, `tidy.rs`, `schedule.rs` | accounts as operators see them; removing expired orders and unused accounts; finding them |
@@ -19,7 +20,10 @@
 //! - An order's certificate holds the names that were proved, and no other.
 
 mod accounts;
+mod bindings;
 mod challenges;
+mod config;
+mod directory;
 mod dns;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
@@ -27,7 +31,9 @@ pub(crate) mod import;
 mod jws;
 mod management;
 mod orders;
+mod problem;
 mod reach;
+mod records;
 mod request;
 mod schedule;
 mod settings;
@@ -38,7 +44,7 @@ mod tidy;
 
 use strongroom_kit::{Cx, Endpoint, Feature, Where, delete, list, names, read, write};
 
-use self::{accounts::Account, settings::Settings};
+use self::{records::Account, settings::Settings};
 pub(crate) use self::{request::clear_nonces, tidy::Tidied};
 
 /// The endpoints of a directory. All but the first are left out of the documentation: they are the same.
@@ -58,7 +64,7 @@ macro_rules! directory {
             write(concat!($at, "acme/authorization/{auth_id}"),   orders::authorization, "Reads or deactivates an ACME authorization").for_anybody().runs(Where::Leader),
             write(concat!($at, "acme/challenge/{auth_id}/{challenge_type}"), challenges::answer, "Starts or polls the validation of an ACME challenge").for_anybody().runs(Where::Leader),
             write(concat!($at, "acme/revoke-cert"),    orders::revoke,         "Revokes a certificate through ACME").for_anybody().runs(Where::Leader),
-            write(concat!($at, "acme/new-eab"),        settings::new_binding,  "Generates an external account binding (EAB) key for one ACME account"),
+            write(concat!($at, "acme/new-eab"),        bindings::new_binding,  "Generates an external account binding (EAB) key for one ACME account"),
         ];
         rows.map(|row| if $at.is_empty() { row } else { row.unlisted() })
     }};
@@ -68,10 +74,10 @@ macro_rules! directory {
 #[rustfmt::skip]
 pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
     let own = [
-        read  ("config/acme",  settings::read,              "Reads the ACME configuration").gives::<Settings>(),
-        write ("config/acme",  settings::change,            "Updates the ACME configuration").gives::<Settings>(),
-        list  ("eab",          settings::bindings,          "Lists unused external account binding (EAB) keys"),
-        delete("eab/{name}", settings::remove_binding,    "Deletes an unused external account binding (EAB) key"),
+        read  ("config/acme",  config::read,                "Reads the ACME configuration").gives::<Settings>(),
+        write ("config/acme",  config::change,              "Updates the ACME configuration").gives::<Settings>(),
+        list  ("eab",          bindings::bindings,          "Lists unused external account binding (EAB) keys"),
+        delete("eab/{name}", bindings::remove_binding,    "Deletes an unused external account binding (EAB) key"),
         list  ("acme/mgmt/account/keyid",         names::<Account>,   "Lists the key IDs of all ACME accounts"),
         read  ("acme/mgmt/account/keyid/{keyid}", management::read,   "Reads an ACME account and its orders"),
         write ("acme/mgmt/account/keyid/{keyid}", management::update, "Revokes or reinstates an ACME account").since(Feature::VaultSettings),

@@ -1,27 +1,31 @@
 //! Orders, what must be proved for them, and the certificates that come of them.
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Value, json};
-use strongroom_kit::{Answer, Cx, Envelope, Failure, Kept, Seconds, made};
+use strongroom_kit::{Answer, Cx, Envelope, Failure, Seconds, made};
 use x509_parser::certificate::X509Certificate;
 use zeroize::Zeroizing;
 
 use super::{
-    challenges, from_level_2,
+    challenges,
+    directory::{Directory, id_in_path},
+    from_level_2,
     jws::{Jws, decode, encode},
     now,
-    request::{
-        Directory, Kind, Outcome, Problem, Refused, by_account, by_key, finish, json_answer, split,
-    },
+    problem::{Kind, Outcome, Problem, Refused},
+    records::{Authorization, Challenge, Identifier, Order, Owner, authorization_of, place},
+    request::{by_account, by_key, finish, json_answer},
     schedule,
 };
 use crate::{
     asn1,
     authorities::{DEFAULT, Issuer, NotAfter, Signer, chain},
-    certs,
+    cert_store,
     issue::{Made, check_key},
-    names::{Rules, is_host},
-    revocation::{self, Revocation},
+    name_syntax::is_host,
+    names::Rules,
+    revocation,
+    revoked::Revocation,
     role::{Role, USAGE},
     template::{Template, Wanted},
     time,
@@ -32,114 +36,6 @@ use crate::{
 const ORDER_LIFE: i64 = 24 * 3600;
 /// Names in an order.
 const MOST_NAMES: usize = 100;
-
-/// A name that is asked for.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Identifier {
-    /// `dns` or `ip`.
-    #[serde(rename = "type")]
-    kind: String,
-    pub(super) value: String,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Order {
-    pub(super) identifiers: Vec<Identifier>,
-    /// Ids.
-    pub(super) authorizations: Vec<String>,
-    /// Seconds since the Unix epoch.
-    pub(super) expires: i64,
-    /// Of the certificate, once there is one.
-    pub(super) serial: Option<String>,
-    /// Id of who has signed it.
-    issuer: String,
-    /// When the certificate expires. Not recorded at feature level 1: see [`Order::certificate_expiry`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    not_after: Option<i64>,
-}
-
-impl Kept for Order {
-    const FOLDER: &str = "acme/order";
-}
-
-/// What an account must prove of a name.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Authorization {
-    pub(super) identifier: Identifier,
-    /// Whether it is for all names below.
-    wildcard: bool,
-    /// `pending`, `valid`, `invalid` or `deactivated`.
-    pub(super) status: String,
-    /// Seconds since the Unix epoch.
-    pub(super) expires: i64,
-    pub(super) challenges: Vec<Challenge>,
-}
-
-impl Authorization {
-    pub(super) fn is_open(&self, cx: Cx<'_>) -> bool {
-        self.status == "pending" && self.expires >= now(cx)
-    }
-
-    pub(super) fn is_processing(&self, cx: Cx<'_>) -> bool {
-        self.is_open(cx) && self.challenges.iter().any(Challenge::is_processing)
-    }
-}
-
-impl Kept for Authorization {
-    const FOLDER: &str = "acme/authorization";
-}
-
-/// One way of proving it.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Challenge {
-    /// `http-01`, `dns-01` or `tls-alpn-01`.
-    pub(super) kind: String,
-    pub(super) token: String,
-    /// `pending`, `valid` or `invalid`. See also [`Challenge::is_processing`].
-    pub(super) status: String,
-    /// When its validation ended or, until then, began, in milliseconds since the Unix epoch; 0: the client has not requested it.
-    pub(super) validated_ms: u64,
-    pub(super) error: Option<Value>,
-}
-
-/// Which account a certificate belongs to.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Owner {
-    pub(super) account: String,
-}
-
-impl Kept for Owner {
-    const FOLDER: &str = "acme/certificate";
-}
-
-impl Challenge {
-    /// Whether validation was requested and has no final result. Stored as `pending`, which every feature level can read.
-    pub(super) fn is_processing(&self) -> bool {
-        self.status == "pending" && self.validated_ms != 0
-    }
-
-    pub(super) fn json(&self, directory: &Directory, authorization: &str) -> Value {
-        let url = directory.url(&format!("challenge/{authorization}/{}", self.kind));
-        let mut body = json!({
-            "type": self.kind,
-            "url": url,
-            "status": if self.is_processing() { "processing" } else { self.status.as_str() },
-            "token": self.token,
-        });
-        if let Value::Object(fields) = &mut body {
-            if self.status == "valid" {
-                fields.insert(
-                    "validated".to_owned(),
-                    time::of_ms(self.validated_ms).into(),
-                );
-            }
-            if let Some(error) = &self.error {
-                fields.insert("error".to_owned(), error.clone());
-            }
-        }
-        body
-    }
-}
 
 /// The role that decides in a directory.
 async fn role_of(cx: Cx<'_>, directory: &Directory) -> Result<Role, Refused> {
@@ -193,10 +89,6 @@ async fn role_of(cx: Cx<'_>, directory: &Directory) -> Result<Role, Refused> {
     }
     directory.check_issuer(cx, &role.issuer_ref).await?;
     Ok(role)
-}
-
-pub(super) fn place(account: &str, id: &str) -> String {
-    [account, "/", id].concat()
 }
 
 pub(super) async fn status(
@@ -367,12 +259,6 @@ impl Identifier {
     }
 }
 
-/// The id in the request's path: `order/ID/…`.
-pub(super) fn id_in_path(cx: Cx<'_>) -> &str {
-    let (_, inside) = split(cx);
-    inside.split('/').nth(1).unwrap_or_default()
-}
-
 async fn order_of(cx: Cx<'_>, account: &str) -> Result<(String, Order), Refused> {
     let id = id_in_path(cx).to_owned();
     let order = cx.store.get::<Order>(&place(account, &id)).await?;
@@ -418,19 +304,6 @@ pub(crate) async fn authorization(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failur
 struct Deactivation {
     #[serde(default)]
     status: String,
-}
-
-/// An account's authorization, and its place.
-pub(super) async fn authorization_of(
-    cx: Cx<'_>,
-    account: &str,
-    id: &str,
-) -> Result<(String, Authorization), Refused> {
-    let place = place(account, id);
-    let found = cx.store.get::<Authorization>(&place).await?;
-    let why = "the account has no such authorization";
-    let found = found.ok_or_else(|| Problem::new(Kind::Malformed, why))?;
-    Ok((place, found))
 }
 
 async fn authorized(cx: Cx<'_>, jws: &Jws) -> Outcome {
@@ -532,24 +405,7 @@ async fn finalized(cx: Cx<'_>, jws: &Jws) -> Outcome {
     answer(cx, directory, 200, (&account, &id), &order).await
 }
 
-/// When a stored certificate expires, in seconds since the Unix epoch.
-pub(super) async fn expiry_of(cx: Cx<'_>, serial: &str) -> Result<Option<i64>, Failure> {
-    let Some(der) = certs::find(cx, serial).await? else {
-        return Ok(None);
-    };
-    let certificate = x509::certificate(&der).ok();
-    Ok(certificate.map(|certificate| certificate.validity().not_after.timestamp()))
-}
-
 impl Order {
-    /// `None`: it has no certificate, or that has expired and was removed before its expiry was recorded.
-    pub(super) async fn certificate_expiry(&self, cx: Cx<'_>) -> Result<Option<i64>, Failure> {
-        match (self.not_after, &self.serial) {
-            (None, Some(serial)) => expiry_of(cx, serial).await,
-            (recorded, _) => Ok(recorded),
-        }
-    }
-
     /// A request for a certificate holds the names of the order, all of them and no other.
     fn check(&self, csr: &Csr<'_>) -> Result<(), Failure> {
         let names = csr.names()?;
@@ -600,7 +456,7 @@ async fn fetched(cx: Cx<'_>, jws: &Jws) -> Outcome {
         let why = "the order has no certificate yet";
         return Err(Problem::new(Kind::OrderNotReady, why).into());
     };
-    let der = certs::find(cx, serial).await?;
+    let der = cert_store::find(cx, serial).await?;
     let der = der.ok_or_else(|| {
         Problem::new(
             Kind::Malformed,
@@ -656,7 +512,7 @@ async fn revoked(cx: Cx<'_>, jws: &Jws) -> Outcome {
     };
     let serial = serial_of(&der)?;
     // What has the same number and is not the same was not made here.
-    if certs::find(cx, &serial).await?.as_ref() != Some(&der) {
+    if cert_store::find(cx, &serial).await?.as_ref() != Some(&der) {
         return Err(Problem::new(Kind::Malformed, "no such certificate").into());
     }
     if cx.store.get::<Revocation>(&serial).await?.is_some() {
@@ -674,14 +530,4 @@ async fn revoked(cx: Cx<'_>, jws: &Jws) -> Outcome {
 fn serial_of(der: &[u8]) -> Result<String, Failure> {
     let certificate: X509Certificate<'_> = x509::certificate(der)?;
     Ok(x509::serial_of(&certificate))
-}
-
-/// The challenge of this kind.
-pub(super) fn challenge_of<'a>(
-    authorization: &'a mut Authorization,
-    kind: &str,
-) -> Result<&'a mut Challenge, Refused> {
-    let mut all = authorization.challenges.iter_mut();
-    let found = all.find(|challenge| challenge.kind == kind);
-    found.ok_or_else(|| Problem::new(Kind::Malformed, "no such challenge").into())
 }

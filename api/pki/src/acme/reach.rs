@@ -24,7 +24,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::{
     dns,
-    request::{Kind, Problem},
+    problem::{Kind, Problem},
     settings::Settings,
     targets::{Local, Targets},
 };

@@ -8,9 +8,8 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Kept};
 
 use super::{
-    accounts::Account,
     now,
-    orders::{Order, Owner, expiry_of, place},
+    records::{Account, Order, Owner, expiry_of, place},
 };
 use crate::time_index::{self, Backfill, Index};
 

@@ -23,8 +23,8 @@ use tokio::net::UdpSocket;
 use super::{
     dns,
     jws::{Jwk, decode, encode},
-    orders::Order,
     reach::Reach,
+    records::Order,
     settings::Settings,
     targets::Local,
 };
@@ -284,7 +284,7 @@ impl<'t> Setup<'t> {
         let work = self.mount.within(&fields, async |cx| {
             let cutoff = crate::time::seconds(cx.request.now_ms - 5 * DAY_MS);
             // So small that the backfill and the removal take several rounds.
-            let limits = crate::expiry::Limits {
+            let limits = crate::tidy_bounds::Limits {
                 removals: 2,
                 backfill: 1,
             };

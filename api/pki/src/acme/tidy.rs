@@ -8,15 +8,13 @@ use std::collections::BTreeSet;
 use strongroom_kit::{Cx, Failure};
 
 use super::{
-    accounts::{Account, AccountKey},
     now,
-    orders::{Authorization, Order, Owner, expiry_of, place},
+    records::{Account, AccountKey, Authorization, Order, Owner, expiry_of, place},
     request::name_of,
     schedule::{self, ACCOUNTS, ISSUED_ORDERS, OPEN_ORDERS, OWNERS},
 };
 use crate::{
-    expiry::Limits,
-    tidy::{Cutoffs, is_cancelled},
+    tidy_bounds::{Cutoffs, Limits, is_cancelled},
     time_index,
 };
 

@@ -230,7 +230,7 @@ fn a_tidy_that_reaches_its_limit_continues_unless_it_is_cancelled() {
         let mut mount = issuing_mount(&table);
         revoke_many(&mount, 5);
         mount.now_ms += 2 * HOUR_MS;
-        let limits = crate::expiry::Limits {
+        let limits = crate::tidy_bounds::Limits {
             removals: 2,
             backfill: 2,
         };
@@ -277,7 +277,7 @@ fn a_cancellation_stops_the_step_in_progress() {
     let mut mount = issuing_mount(&table);
     revoke_many(&mount, 5);
     mount.now_ms += 2 * HOUR_MS;
-    let limits = crate::expiry::Limits {
+    let limits = crate::tidy_bounds::Limits {
         removals: 2,
         backfill: 2,
     };

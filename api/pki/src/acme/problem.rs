@@ -1,0 +1,93 @@
+//! The errors of ACME requests (RFC 8555 §6.7).
+
+use serde_json::{Value, json};
+use strongroom_kit::{Answer, Failure};
+
+/// What can be wrong, under the names of RFC 8555 §6.7.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    AccountDoesNotExist,
+    AlreadyRevoked,
+    BadCsr,
+    BadNonce,
+    BadPublicKey,
+    BadSignatureAlgorithm,
+    Connection,
+    Dns,
+    ExternalAccountRequired,
+    IncorrectResponse,
+    Malformed,
+    OrderNotReady,
+    RejectedIdentifier,
+    Tls,
+    Unauthorized,
+    UnsupportedContact,
+    UnsupportedIdentifier,
+}
+
+impl Kind {
+    pub(super) fn told(self) -> (&'static str, u16) {
+        match self {
+            Self::AccountDoesNotExist => ("accountDoesNotExist", 400),
+            Self::AlreadyRevoked => ("alreadyRevoked", 400),
+            Self::BadCsr => ("badCSR", 400),
+            Self::BadNonce => ("badNonce", 400),
+            Self::BadPublicKey => ("badPublicKey", 400),
+            Self::BadSignatureAlgorithm => ("badSignatureAlgorithm", 400),
+            Self::Connection => ("connection", 400),
+            Self::Dns => ("dns", 400),
+            Self::ExternalAccountRequired => ("externalAccountRequired", 401),
+            Self::IncorrectResponse => ("incorrectResponse", 403),
+            Self::Malformed => ("malformed", 400),
+            Self::OrderNotReady => ("orderNotReady", 403),
+            Self::RejectedIdentifier => ("rejectedIdentifier", 400),
+            Self::Tls => ("tls", 400),
+            Self::Unauthorized => ("unauthorized", 401),
+            Self::UnsupportedContact => ("unsupportedContact", 400),
+            Self::UnsupportedIdentifier => ("unsupportedIdentifier", 400),
+        }
+    }
+}
+
+/// Why a request is refused, or a name was not proved.
+#[derive(Clone, Debug)]
+pub(super) struct Problem {
+    pub(super) kind: Kind,
+    detail: String,
+}
+
+impl Problem {
+    pub(super) fn new(kind: Kind, detail: impl Into<String>) -> Self {
+        let detail = detail.into();
+        Self { kind, detail }
+    }
+
+    pub(super) fn json(&self) -> Value {
+        let (name, status) = self.kind.told();
+        let kind = format!("urn:ietf:params:acme:error:{name}");
+        json!({ "type": kind, "detail": self.detail, "status": status })
+    }
+}
+
+/// How a handler ends that cannot do what was asked.
+pub(super) enum Refused {
+    /// The client hears of it.
+    Problem(Problem),
+    /// The machinery around decides.
+    Failure(Failure),
+}
+
+impl From<Problem> for Refused {
+    fn from(problem: Problem) -> Self {
+        Self::Problem(problem)
+    }
+}
+
+impl From<Failure> for Refused {
+    fn from(failure: Failure) -> Self {
+        Self::Failure(failure)
+    }
+}
+
+/// An answer, or why there is none.
+pub(super) type Outcome = Result<Answer, Refused>;

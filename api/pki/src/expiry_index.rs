@@ -1,0 +1,28 @@
+//! The two indexes of certificates by expiry.
+//!
+//! Revoked certificates have an index of their own, so that a tidy of one kind does not read the other.
+
+use strongroom_kit::{Cx, Failure};
+
+use crate::time_index::{Backfill, Index};
+
+pub(crate) const UNREVOKED: Index = Index("certs");
+pub(crate) const REVOKED: Index = Index("revoked");
+pub(crate) const BACKFILL: &str = "certs";
+
+/// Indexes a stored certificate.
+pub(crate) fn add(cx: Cx<'_>, serial: &str, not_after: i64, is_revoked: bool) {
+    let index = if is_revoked { REVOKED } else { UNREVOKED };
+    index.add(cx, serial, not_after);
+}
+
+/// Moves a certificate to the index of revoked ones.
+pub(crate) fn mark_revoked(cx: Cx<'_>, serial: &str, not_after: i64) {
+    UNREVOKED.remove(cx, serial, not_after);
+    REVOKED.add(cx, serial, not_after);
+}
+
+/// Records that all certificates are indexed.
+pub(crate) fn skip_backfill(cx: Cx<'_>) -> Result<(), Failure> {
+    Backfill::skip(cx, BACKFILL)
+}

@@ -1,0 +1,102 @@
+//! The syntax of host names and URIs.
+
+/// Whether it can be the name of a host, perhaps with `*.` in front.
+pub(crate) fn is_host(name: &str) -> bool {
+    let name = name.strip_prefix("*.").unwrap_or(name);
+    let name = name.strip_suffix('.').unwrap_or(name);
+    name.len() <= 253 && name.split('.').all(is_label)
+}
+
+/// Whether it can be a DNS SAN: a host name, whose first label may contain a wildcard.
+pub(crate) fn is_dns_name(name: &str) -> bool {
+    let parts = name.split_once('.');
+    is_host(name)
+        || parts.is_some_and(|(label, rest)| {
+            is_wildcard_label(label) && !rest.contains('*') && is_host(rest)
+        })
+}
+
+/// The host of a URI reference (RFC 3986), empty if it has none; `None`: the text is malformed.
+pub(crate) fn uri_host(uri: &str) -> Option<&str> {
+    let main = uri.split(['?', '#']).next()?;
+    let is_escape = |rest: &str| {
+        rest.get(..2)
+            .is_some_and(|digits| hex::decode(digits).is_ok())
+    };
+    if uri.bytes().any(|byte| byte.is_ascii_control()) || !main.split('%').skip(1).all(is_escape) {
+        return None;
+    }
+    let rest = match main
+        .split_once(':')
+        .filter(|(scheme, _)| !scheme.contains('/'))
+    {
+        Some((scheme, rest)) => is_scheme(scheme).then_some(rest)?,
+        None => main,
+    };
+    let Some(rest) = rest.strip_prefix("//") else {
+        return Some("");
+    };
+    let address = rest.split('/').next()?.rsplit('@').next()?;
+    let (host, port) = match address.strip_prefix('[') {
+        Some(literal) => literal.split_once(']')?,
+        None => address.split_at(address.rfind(':').unwrap_or(address.len())),
+    };
+    let is_port = port.is_empty()
+        || port
+            .strip_prefix(':')?
+            .bytes()
+            .all(|byte| byte.is_ascii_digit());
+    (is_port && !host.contains([' ', '\\', '^', '`', '{', '|', '}'])).then_some(host)
+}
+
+/// Whether it can be the scheme of a URI.
+pub(crate) fn is_scheme(text: &str) -> bool {
+    text.starts_with(|first: char| first.is_ascii_alphabetic())
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
+}
+
+fn is_label(label: &str) -> bool {
+    let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+    let (first, last) = (label.bytes().next(), label.bytes().last());
+    label.len() <= 63
+        && first.is_some_and(is_word)
+        && last.is_some_and(is_word)
+        && label.bytes().all(|byte| is_word(byte) || byte == b'-')
+}
+
+/// `*`, or a label that it is a part of.
+fn is_wildcard_label(label: &str) -> bool {
+    match label.split_once('*') {
+        Some(("", "")) => true,
+        // With a letter in its place it is a label.
+        Some((start, end)) => !end.contains('*') && is_label(&[start, "x", end].concat()),
+        None => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_host_of_a_uri_is_found_and_a_malformed_uri_has_none() {
+        for (uri, want) in [
+            ("spiffe://a.test/b", Some("a.test")),
+            ("https://u:p@a.test:443/%20?%", Some("a.test")),
+            ("https://a.test#@b.test", Some("a.test")),
+            ("http://[::1]:80", Some("::1")),
+            ("urn:uuid:1", Some("")),
+            ("a/b:c", Some("")),
+            ("%%zz://[", None),
+            ("http://[", None),
+            ("http://a b/", None),
+            ("http://a:b/", None),
+            ("http://a/%z", None),
+            ("://a", None),
+        ] {
+            assert_eq!(uri_host(uri), want, "{uri}");
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! What a tidy operation removes: the fields of a request, and the stored settings of automatic tidy.
+
+use std::{
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    time::Duration,
+};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Answer, Cx, Failure, Feature, Kept, Seconds, duration, fields};
+
+use crate::{tidy_bounds::Cutoffs, time};
+
+/// Options of a tidy operation.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(crate) struct Tidy {
+    /// Deletes expired certificates that are not revoked from storage.
+    pub(crate) tidy_cert_store: bool,
+    /// Deletes expired revoked certificates from storage and from the CRL.
+    pub(crate) tidy_revoked_certs: bool,
+    /// Older name of `tidy_revoked_certs`.
+    pub(crate) tidy_revocation_list: bool,
+    /// Deletes expired issuers, except the default issuer. Their keys are kept.
+    pub(crate) tidy_expired_issuers: bool,
+    /// Accepted for compatibility with Vault. Has no effect.
+    pub(crate) tidy_invalid_certs: bool,
+    /// Accepted for compatibility with Vault. Has no effect.
+    pub(crate) tidy_move_legacy_ca_bundle: bool,
+    /// Accepted for compatibility with Vault. Has no effect.
+    pub(crate) tidy_revoked_cert_issuer_associations: bool,
+    /// Deletes expired ACME orders, and ACME accounts that have no orders or certificates left.
+    pub(crate) tidy_acme: bool,
+    /// How long a certificate is kept after it expires.
+    pub(crate) safety_buffer: Seconds,
+    /// How long a revoked certificate is kept after it expires. Defaults to `safety_buffer`.
+    pub(crate) revoked_safety_buffer: Option<Seconds>,
+    /// How long an issuer is kept after it expires.
+    pub(crate) issuer_safety_buffer: Seconds,
+    /// How long an ACME account is kept after it was created or revoked, and after its last certificate expired.
+    pub(crate) acme_account_safety_buffer: Seconds,
+    /// Accepted for compatibility with Vault. Has no effect.
+    #[schemars(extend("format" = "duration"))]
+    pub(crate) pause_duration: String,
+    /// Accepted for compatibility with Vault. Has no effect.
+    pub(crate) page_size: u64,
+}
+
+impl Default for Tidy {
+    fn default() -> Self {
+        Self {
+            tidy_cert_store: false,
+            tidy_revoked_certs: false,
+            tidy_revocation_list: false,
+            tidy_expired_issuers: false,
+            tidy_invalid_certs: false,
+            tidy_move_legacy_ca_bundle: false,
+            tidy_revoked_cert_issuer_associations: false,
+            tidy_acme: false,
+            safety_buffer: Seconds(259_200),
+            revoked_safety_buffer: None,
+            issuer_safety_buffer: Seconds(31_536_000),
+            acme_account_safety_buffer: Seconds(2_592_000),
+            pause_duration: "0s".to_owned(),
+            page_size: 1000,
+        }
+    }
+}
+
+impl Tidy {
+    pub(crate) fn revoked_buffer(&self) -> Seconds {
+        self.revoked_safety_buffer.unwrap_or(self.safety_buffer)
+    }
+
+    pub(crate) fn cutoffs(&self, cx: Cx<'_>) -> Cutoffs {
+        let tidies_revoked = self.tidy_revoked_certs || self.tidy_revocation_list;
+        Cutoffs {
+            certificates: self.tidy_cert_store.then(|| cutoff(cx, self.safety_buffer)),
+            revoked: tidies_revoked.then(|| cutoff(cx, self.revoked_buffer())),
+            acme: self
+                .tidy_acme
+                .then(|| cutoff(cx, self.acme_account_safety_buffer)),
+        }
+    }
+
+    pub(crate) fn wants_something(&self) -> bool {
+        self.tidy_cert_store
+            || self.tidy_revoked_certs
+            || self.tidy_revocation_list
+            || self.tidy_expired_issuers
+            || self.tidy_invalid_certs
+            || self.tidy_move_legacy_ca_bundle
+            || self.tidy_revoked_cert_issuer_associations
+            || self.tidy_acme
+    }
+}
+
+pub(crate) const NOTHING: &str = "nothing to tidy: set at least one of tidy_cert_store, tidy_revoked_certs, tidy_invalid_certs, tidy_expired_issuers, tidy_move_legacy_ca_bundle and tidy_acme";
+
+pub(crate) fn cutoff(cx: Cx<'_>, buffer: Seconds) -> i64 {
+    time::seconds(cx.request.now_ms).saturating_sub_unsigned(buffer.0)
+}
+
+// Vault's defaults, in seconds, for settings that are stored only if they are set.
+const MIN_BACKOFF: u64 = 300;
+const MAX_BACKOFF: u64 = 900;
+const QUEUE_BUFFER: u64 = 172_800;
+
+/// Automatic tidy configuration.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(crate) struct Auto {
+    /// Enables automatic tidy.
+    pub(crate) enabled: bool,
+    /// Interval between automatic tidy operations.
+    pub(crate) interval_duration: Seconds,
+    /// Makes `tidy-status` report the numbers of stored and revoked certificates, which it counts on each read.
+    pub(crate) maintain_stored_certificate_counts: bool,
+    /// Accepted for compatibility with Vault. Has no effect.
+    publish_stored_certificate_count_metrics: bool,
+    /// Deletes expired certificates that are not revoked from storage.
+    tidy_cert_store: bool,
+    /// Deletes expired revoked certificates from storage and from the CRL.
+    tidy_revoked_certs: bool,
+    /// Deletes expired issuers, except the default issuer. Their keys are kept.
+    tidy_expired_issuers: bool,
+    /// Accepted for compatibility with Vault. Has no effect.
+    tidy_invalid_certs: bool,
+    /// Accepted for compatibility with Vault. Has no effect.
+    tidy_move_legacy_ca_bundle: bool,
+    /// Accepted for compatibility with Vault. Has no effect.
+    tidy_revoked_cert_issuer_associations: bool,
+    /// Deletes expired ACME orders, and ACME accounts that have no orders or certificates left.
+    tidy_acme: bool,
+    /// How long a certificate is kept after it expires.
+    pub(crate) safety_buffer: Seconds,
+    /// How long a revoked certificate is kept after it expires. Follows `safety_buffer` unless it is set to another value.
+    pub(crate) revoked_safety_buffer: Seconds,
+    /// How long an issuer is kept after it expires.
+    issuer_safety_buffer: Seconds,
+    /// How long an ACME account is kept after it was created or revoked, and after its last certificate expired.
+    acme_account_safety_buffer: Seconds,
+    /// Accepted for compatibility with Vault. Has no effect.
+    #[schemars(extend("format" = "duration"))]
+    pause_duration: String,
+    /// Accepted for compatibility with Vault. Has no effect.
+    page_size: u64,
+    /// Minimum delay before the first automatic tidy after a node first becomes the leader. There is no delay unless this or
+    /// `max_startup_backoff_duration` is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("default" = 300))]
+    min_startup_backoff_duration: Option<Seconds>,
+    /// Maximum delay before the first automatic tidy after a node first becomes the leader. There is no delay unless this or
+    /// `min_startup_backoff_duration` is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("default" = 900))]
+    max_startup_backoff_duration: Option<Seconds>,
+    /// Has no effect: there is no cross-cluster revocation queue.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    tidy_revocation_queue: bool,
+    /// Has no effect: there is no cross-cluster revocation queue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("default" = 172800))]
+    revocation_queue_safety_buffer: Option<Seconds>,
+    /// Has no effect: there are no cross-cluster revocations.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    tidy_cross_cluster_revoked_certs: bool,
+}
+
+impl Kept for Auto {
+    const FOLDER: &str = "config/auto-tidy";
+}
+
+impl Default for Auto {
+    fn default() -> Self {
+        Self {
+            enabled: false,
+            interval_duration: Seconds(43_200),
+            maintain_stored_certificate_counts: false,
+            publish_stored_certificate_count_metrics: false,
+            tidy_cert_store: false,
+            tidy_revoked_certs: false,
+            tidy_expired_issuers: false,
+            tidy_invalid_certs: false,
+            tidy_move_legacy_ca_bundle: false,
+            tidy_revoked_cert_issuer_associations: false,
+            tidy_acme: false,
+            safety_buffer: Seconds(259_200),
+            revoked_safety_buffer: Seconds(259_200),
+            issuer_safety_buffer: Seconds(31_536_000),
+            acme_account_safety_buffer: Seconds(2_592_000),
+            pause_duration: "0s".to_owned(),
+            page_size: 1000,
+            min_startup_backoff_duration: None,
+            max_startup_backoff_duration: None,
+            tidy_revocation_queue: false,
+            revocation_queue_safety_buffer: None,
+            tidy_cross_cluster_revoked_certs: false,
+        }
+    }
+}
+
+impl Auto {
+    /// What it would do.
+    pub(crate) fn tidy(&self) -> Tidy {
+        Tidy {
+            tidy_cert_store: self.tidy_cert_store,
+            tidy_revoked_certs: self.tidy_revoked_certs,
+            tidy_expired_issuers: self.tidy_expired_issuers,
+            tidy_invalid_certs: self.tidy_invalid_certs,
+            tidy_move_legacy_ca_bundle: self.tidy_move_legacy_ca_bundle,
+            tidy_revoked_cert_issuer_associations: self.tidy_revoked_cert_issuer_associations,
+            tidy_acme: self.tidy_acme,
+            safety_buffer: self.safety_buffer,
+            revoked_safety_buffer: Some(self.revoked_safety_buffer),
+            issuer_safety_buffer: self.issuer_safety_buffer,
+            acme_account_safety_buffer: self.acme_account_safety_buffer,
+            ..Tidy::default()
+        }
+    }
+
+    /// The shortest and the longest startup backoff, in seconds.
+    fn backoff_range(&self) -> (u64, u64) {
+        (
+            self.min_startup_backoff_duration
+                .map_or(MIN_BACKOFF, |min| min.0),
+            self.max_startup_backoff_duration
+                .map_or(MAX_BACKOFF, |max| max.0),
+        )
+    }
+
+    /// Seconds for which the mount with this accessor waits.
+    pub(crate) fn startup_backoff(&self, accessor: &str) -> u64 {
+        if self
+            .min_startup_backoff_duration
+            .or(self.max_startup_backoff_duration)
+            .is_none()
+        {
+            return 0;
+        }
+        let (min, max) = self.backoff_range();
+        let mut hasher = DefaultHasher::new();
+        accessor.hash(&mut hasher);
+        min + hasher.finish() % max.saturating_sub(min).saturating_add(1)
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        let has_operation = self.tidy().wants_something()
+            || self.tidy_revocation_queue
+            || self.tidy_cross_cluster_revoked_certs;
+        if self.enabled && !has_operation {
+            return Err(Failure::BadRequest(format!(
+                "Auto-tidy enabled but {NOTHING}"
+            )));
+        }
+        let (min, max) = self.backoff_range();
+        if max < min {
+            let [min, max] = [min, max].map(|seconds| duration::go(Duration::from_secs(seconds)));
+            return Err(Failure::BadRequest(format!(
+                "max_startup_backoff_duration {max} must be greater or equal to min_startup_backoff_duration {min}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Clears the settings that feature level 1 cannot store, none of which is a restriction. Returns a warning for each that was set.
+    pub(crate) fn clear_newer_settings(&mut self) -> Vec<String> {
+        let take = |value: &mut Option<Seconds>, default| {
+            value.take().is_some_and(|value| value.0 != default)
+        };
+        let settings = [
+            (
+                "min_startup_backoff_duration",
+                take(&mut self.min_startup_backoff_duration, MIN_BACKOFF),
+            ),
+            (
+                "max_startup_backoff_duration",
+                take(&mut self.max_startup_backoff_duration, MAX_BACKOFF),
+            ),
+            (
+                "revocation_queue_safety_buffer",
+                take(&mut self.revocation_queue_safety_buffer, QUEUE_BUFFER),
+            ),
+            (
+                "tidy_revocation_queue",
+                std::mem::take(&mut self.tidy_revocation_queue),
+            ),
+            (
+                "tidy_cross_cluster_revoked_certs",
+                std::mem::take(&mut self.tidy_cross_cluster_revoked_certs),
+            ),
+        ];
+        let level = Feature::VaultSettings.level();
+        let set = settings.into_iter().filter(|(_, was_set)| *was_set);
+        set.map(|(name, _)| format!("{name} is ignored: it needs feature level {level}"))
+            .collect()
+    }
+
+    /// The settings with the defaults that are not stored.
+    pub(crate) fn response(&self) -> Result<Answer, Failure> {
+        let mut data = fields::json(self)?;
+        for (name, default) in [
+            ("min_startup_backoff_duration", MIN_BACKOFF),
+            ("max_startup_backoff_duration", MAX_BACKOFF),
+            ("revocation_queue_safety_buffer", QUEUE_BUFFER),
+        ] {
+            data.entry(name).or_insert(default.into());
+        }
+        for name in [
+            "tidy_revocation_queue",
+            "tidy_cross_cluster_revoked_certs",
+            "tidy_cert_metadata",
+            "tidy_cmpv2_nonce_store",
+        ] {
+            data.entry(name).or_insert(false.into());
+        }
+        Answer::of(&data)
+    }
+}
