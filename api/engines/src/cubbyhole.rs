@@ -4,9 +4,9 @@
 
 use strongroom_kit::{Answer, Any, Cx, Data, Endpoints, Failure, Keys, delete, list, read, write};
 
-use super::{
-    READ_SNAPSHOT, RECOVER_SNAPSHOT,
+use crate::{
     kv_v1::{self, Place, is_secret},
+    snapshots::{READ_SNAPSHOT, RECOVER_SNAPSHOT},
 };
 
 #[rustfmt::skip]

@@ -334,7 +334,7 @@ mod tests {
 
     #[test]
     fn permissions_may_be_null_or_blank() {
-        let mount = TestMount::new(&crate::RABBITMQ);
+        let mount = TestMount::new(&crate::tables::RABBITMQ);
         let role = json!({"tags": "management", "vhosts": "null", "vhost_topics": "\n"});
         mount.ask(Operation::Write, "roles/r", role).unwrap();
         assert_eq!(

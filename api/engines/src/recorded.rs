@@ -18,15 +18,18 @@ fn check(table: &Endpoints, recording: &str) {
 
 #[test]
 fn kv_v1_answers_as_the_real_server() {
-    check(&super::KV_V1, include_str!("../recorded/kv_v1.txt"));
+    check(&crate::tables::KV_V1, include_str!("../recorded/kv_v1.txt"));
 }
 
 #[test]
 fn the_cubbyhole_answers_as_the_real_server() {
-    check(&super::CUBBYHOLE, include_str!("../recorded/cubbyhole.txt"));
+    check(
+        &crate::tables::CUBBYHOLE,
+        include_str!("../recorded/cubbyhole.txt"),
+    );
 }
 
 #[test]
 fn kv_v2_answers_as_the_real_server() {
-    check(&super::KV_V2, include_str!("../recorded/kv_v2.txt"));
+    check(&crate::tables::KV_V2, include_str!("../recorded/kv_v2.txt"));
 }

@@ -9,7 +9,7 @@ use strongroom_kit::{
 };
 
 use super::*;
-use crate::{KV_V1, KV_V2};
+use crate::tables::{KV_V1, KV_V2};
 
 /// A mount that held these secrets when it was made version 2.
 fn upgraded(secrets: &[&str]) -> TestMount<'static> {

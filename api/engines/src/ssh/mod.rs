@@ -7,7 +7,7 @@
 //! | `import.rs` | issuers of another server, with their IDs |
 //! | `roles.rs` | for whom, and for what |
 //! | `sign.rs` | certificates |
-//! | `otp.rs` | one-time passwords |
+//! | `otp.rs`, `zero_address.rs` | one-time passwords; the roles that issue them for any address |
 //!
 //! Invariants
 //! - Private keys lie behind the HSM's layer, whatever the mount was made with.
@@ -22,12 +22,13 @@ mod roles;
 mod sign;
 #[cfg(test)]
 mod tests;
+mod zero_address;
 
 use schemars::JsonSchema;
 use serde::Serialize;
 use strongroom_kit::{Cx, Data, Endpoint, Endpoints, Failure, delete, list, read, remove, write};
 
-use crate::{READ_SNAPSHOT, RECOVER_SNAPSHOT};
+use crate::snapshots::{READ_SNAPSHOT, RECOVER_SNAPSHOT};
 
 /// The table.
 pub(super) fn endpoints() -> Endpoints {
@@ -78,7 +79,7 @@ fn role_rows() -> impl IntoIterator<Item = Endpoint> {
         write ("lookup",             otp::lookup,         "Lists the OTP roles that cover an IP address").only_reads(),
         read  ("config/zeroaddress", otp::zero_address,   "Reads the roles that issue OTPs for any IP address").sudo(),
         write ("config/zeroaddress", otp::set_zero_address, "Sets the roles that issue OTPs for any IP address").sudo(),
-        delete("config/zeroaddress", remove::<otp::ZeroAddress>, "Clears the list of roles that issue OTPs for any IP address").sudo(),
+        delete("config/zeroaddress", remove::<zero_address::ZeroAddress>, "Clears the list of roles that issue OTPs for any IP address").sudo(),
         delete("tidy/dynamic-keys",  tidy_dynamic_keys,   "Has no effect, because dynamic key roles are not supported; exists for compatibility with Vault"),
     ]
 }

@@ -6,11 +6,13 @@ use std::net::IpAddr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Secret, Transaction, crypto::Sha256, made};
+use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Secret, crypto::Sha256, made};
 
-use crate::check_name_with_at as check_name;
-
-use super::roles::{Role, split};
+use super::{
+    roles::{Role, split},
+    zero_address::ZeroAddress,
+};
+use crate::names::check_name_with_at as check_name;
 
 /// What a password is for.
 #[derive(Serialize, Deserialize)]
@@ -217,18 +219,6 @@ pub(super) async fn lookup(cx: Cx<'_>, ask: Host) -> Result<Data<Roles>, Failure
     Ok(Data(Roles { roles }))
 }
 
-/// Roles that issue OTPs for any IP address.
-#[derive(Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(super) struct ZeroAddress {
-    /// Names of the roles that issue OTPs for any IP address, regardless of their CIDR lists.
-    roles: Vec<String>,
-}
-
-impl Kept for ZeroAddress {
-    const FOLDER: &str = "config/zeroaddress";
-}
-
 /// Shows them.
 pub(super) async fn zero_address(cx: Cx<'_>, (): ()) -> Result<Data<ZeroAddress>, Failure> {
     cx.store.need("").await.map(Data)
@@ -245,22 +235,4 @@ pub(super) async fn set_zero_address(cx: Cx<'_>, ask: ZeroAddress) -> Result<(),
         }
     }
     cx.store.put("", &ask)
-}
-
-/// Takes a role out that is removed: one that is made later under its name is another.
-pub(super) async fn forget_zero_address(
-    store: &Transaction<'_>,
-    role: &str,
-) -> Result<(), Failure> {
-    let Some(mut kept) = store.get::<ZeroAddress>("").await? else {
-        return Ok(());
-    };
-    let before = kept.roles.len();
-    kept.roles.retain(|name| name != role);
-    match kept.roles.len() {
-        0 => store.remove::<ZeroAddress>(""),
-        after if after < before => store.put("", &kept)?,
-        _ => {}
-    }
-    Ok(())
 }

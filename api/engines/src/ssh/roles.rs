@@ -10,7 +10,7 @@ use strongroom_kit::{
     fields::{self, Sent, Texts, comma_pairs},
 };
 
-use crate::check_name_with_at as check_name;
+use crate::names::check_name_with_at as check_name;
 
 /// An SSH role, for certificates or for one-time passwords.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
@@ -306,7 +306,7 @@ pub(super) async fn show(
 /// Removes one.
 pub(super) async fn remove(cx: Cx<'_>, Named { role }: Named) -> Result<(), Failure> {
     check_name(&role)?;
-    super::otp::forget_zero_address(cx.store, &role).await?;
+    super::zero_address::forget_zero_address(cx.store, &role).await?;
     cx.store.remove::<Role>(&role);
     Ok(())
 }

@@ -11,14 +11,13 @@ use strongroom_kit::{
     Answer, Cx, Failure, Seconds, Secret, crypto::Sha256, fields::Texts, made, managed::Reference,
 };
 
-use crate::check_name_with_at as check_name;
-
 use super::{
     issuers,
     keys::{Wanted, parse_public},
     managed::Presigned,
     roles::{self, Role},
 };
+use crate::names::check_name_with_at as check_name;
 
 /// A public key to sign, and the contents of its certificate.
 #[derive(Default, Deserialize, JsonSchema)]

@@ -43,7 +43,7 @@ fn look(certificate: &Value) -> String {
 
 #[tokio::test]
 async fn all_kinds_of_keys_sign() {
-    let mount = TestMount::new(&super::super::SSH);
+    let mount = TestMount::new(&crate::tables::SSH);
     let keys: Vec<Value> = serde_json::from_str(KEYS).unwrap();
     let role = json!({
         "key_type": "ca", "allow_user_certificates": true, "allowed_users": "*", "ttl": "1h",
@@ -107,7 +107,7 @@ async fn all_kinds_of_keys_sign() {
 
 #[tokio::test]
 async fn a_role_says_who_gets_what() {
-    let mut mount = TestMount::new(&super::super::SSH);
+    let mut mount = TestMount::new(&crate::tables::SSH);
     mount.entity_id = "id";
     mount.names.insert("id".to_owned(), "ann".to_owned());
     let keys: Vec<Value> = serde_json::from_str(KEYS).unwrap();
@@ -268,7 +268,7 @@ async fn a_role_says_who_gets_what() {
 
 #[tokio::test]
 async fn a_password_is_good_once() {
-    let mut mount = TestMount::new(&super::super::SSH);
+    let mut mount = TestMount::new(&crate::tables::SSH);
     let role = json!({"key_type": "otp", "default_user": "ubuntu", "allowed_users": "a,b", "cidr_list": "10.0.0.0/8", "exclude_cidr_list": "10.1.0.0/16"});
     write(&mount, "roles/o", role).await;
     let outside = "Error validating IP: IP does not belong to role";
@@ -324,7 +324,7 @@ async fn a_password_is_good_once() {
 
 #[test]
 fn issuers_answer_as_the_real_server() {
-    let mount = TestMount::new(&super::super::SSH);
+    let mount = TestMount::new(&crate::tables::SSH);
     let keys: Vec<Value> = serde_json::from_str(KEYS).unwrap();
     let (a, b) = (&keys[0], &keys[1]);
     for (path, body, why) in [
@@ -431,7 +431,7 @@ fn issuers_answer_as_the_real_server() {
 
 #[test]
 fn a_second_write_to_config_ca_keeps_the_ca() {
-    let mount = TestMount::new(&super::super::SSH);
+    let mount = TestMount::new(&crate::tables::SSH);
     let keys: Vec<Value> = serde_json::from_str(KEYS).unwrap();
     let configure = |body: Value| mount.ask(Operation::Write, "config/ca", body);
     configure(json!({"key_type": "ed25519"})).unwrap();
@@ -454,7 +454,7 @@ fn a_second_write_to_config_ca_keeps_the_ca() {
 
 #[tokio::test]
 async fn keys_and_roles_are_read_as_users_write_them() {
-    let mount = TestMount::new(&super::super::SSH);
+    let mount = TestMount::new(&crate::tables::SSH);
     let role = json!({
         "key_type": "ca", "allow_user_certificates": true, "allowed_users": "a", "default_user": "a",
         "default_extensions": [{"permit-pty": ""}],
@@ -492,7 +492,7 @@ async fn keys_and_roles_are_read_as_users_write_them() {
 #[tokio::test]
 async fn only_metadata_that_operators_write_is_a_list_by_default() {
     const METADATA: &str = "{{identity.entity.metadata.users}}";
-    let mount = TestMount::new(&super::super::SSH);
+    let mount = TestMount::new(&crate::tables::SSH);
     for (template, setting, level, want) in [
         (METADATA, None, 2, true),
         (METADATA, None, 1, false),

@@ -16,7 +16,7 @@ use strongroom_kit::{
     encoding, fips, list, made, names, read, write,
 };
 
-use crate::check_name_with_at as check_name;
+use crate::names::check_name_with_at as check_name;
 
 const OF_RESPONSE: &str = "it is a field of the response to a read";
 const VALIDATE: &[Unsupported] = &[

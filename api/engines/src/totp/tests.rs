@@ -4,7 +4,7 @@ use strongroom_kit::{Failure, Operation, testing::TestMount};
 
 #[test]
 fn a_code_is_right_once() {
-    let [app, server] = [(); 2].map(|()| TestMount::new(&super::super::TOTP));
+    let [app, server] = [(); 2].map(|()| TestMount::new(&crate::tables::TOTP));
     let write =
         |mount: &TestMount<'_>, path: &str, body: Value| mount.data(Operation::Write, path, body);
     let body = json!({"generate": true, "issuer": "Bank & Co", "account_name": "ann@bank"});
@@ -51,7 +51,7 @@ fn the_barcode_is_a_picture_of_the_url() {
 
 #[test]
 fn a_key_may_have_spare_bits_and_a_line_end() {
-    let mount = TestMount::new(&super::super::TOTP);
+    let mount = TestMount::new(&crate::tables::TOTP);
     let write = |path: &str, body: Value| mount.data(Operation::Write, path, body).unwrap();
     write("keys/canonical", json!({"key": "JBSWY3DPEHPK3PXPAA"}));
     let code = mount.data(Operation::Read, "code/canonical", "{}").unwrap()["code"].take();

@@ -28,8 +28,9 @@ use zeroize::Zeroizing;
 
 use super::{
     Named, bytes,
+    crypto::{Bytes, failed},
     kind::{Curve, Family, Kind},
-    material::{Bytes, Derivation, HMAC_SIZES, Material, failed},
+    material::{Derivation, HMAC_SIZES, Material},
     ring::{Key, Ring, Version, encoded},
 };
 

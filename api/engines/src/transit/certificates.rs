@@ -8,10 +8,11 @@ use x509_parser::{
 };
 
 use super::{
+    crypto::failed,
     kind::Kind,
-    material::{Manner, Material, failed},
+    manner::{Manner, Salt},
+    material::Material,
     ring::{Key, Ring},
-    rsa_signatures::Salt,
 };
 
 /// One DER value: what it is, and what it is made of. Nothing here is longer than 65,535 bytes.

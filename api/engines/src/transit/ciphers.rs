@@ -7,9 +7,10 @@ use strongroom_kit::{Answer, Cx, Failure, Feature, Secret, encoding, made};
 
 use super::{
     BAD_REQUEST, ItemResult, Items, bytes,
+    crypto::Bytes,
     effort::Payload,
     keys,
-    material::{Bytes, Material},
+    material::Material,
     ring::{Key, Ring, Settings, encoded},
     rsa_encryption::Padding,
 };

@@ -26,9 +26,11 @@ use strongroom_kit::{
 use zeroize::Zeroizing;
 
 use super::{
-    backup, bytes, keys,
+    backup, bytes,
+    crypto::{Bytes, failed},
+    keys,
     kind::{Family, Kind},
-    material::{self, Bytes, Derivation, HMAC_SIZES, Material, failed},
+    material::{self, Derivation, HMAC_SIZES, Material},
     ring::{Key, Ring, Version, encoded},
 };
 

@@ -12,11 +12,12 @@ use serde_json::Value;
 use strongroom_kit::tools;
 
 use super::{
+    crypto::Bytes,
     import::{taken, taken_public, unwrapped},
     kind::{Family, Kind},
-    material::{Bytes, Manner, Material, mac},
+    manner::{Manner, Salt},
+    material::{Material, mac},
     rsa_encryption::{self, Padding},
-    rsa_signatures::Salt,
 };
 
 /// The name and text of one of Wycheproof's files.

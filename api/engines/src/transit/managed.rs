@@ -8,7 +8,11 @@ use strongroom_kit::{
     managed::{Cipher, KeyType, ManagedKey, Reference},
 };
 
-use super::{kind::Kind, material::Manner, ring::Key, rsa_signatures::Salt};
+use super::{
+    kind::Kind,
+    manner::{Manner, Salt},
+    ring::Key,
+};
 
 /// What clients call the type.
 pub(super) const TYPE: &str = "managed_key";

@@ -23,21 +23,16 @@ use chacha20poly1305::{
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
-use strongroom_kit::{Failure, aside, crypto::HmacSha256, fips, made, pem, tools};
+use strongroom_kit::{Failure, aside, crypto::HmacSha256, fips, made, pem};
 use zeroize::Zeroizing;
 
 use super::{
+    crypto::{Bytes, failed},
     kind::{Curve, Family, Kind},
+    manner::Manner,
     rsa_encryption::{self, Padding},
-    rsa_signatures::{self, Salt},
+    rsa_signatures,
 };
-
-/// Bytes that are wiped.
-pub(super) type Bytes = Zeroizing<Vec<u8>>;
-
-pub(super) fn failed<E>(_: E) -> Failure {
-    Failure::Internal("a cryptographic operation on a transit key failed".to_owned())
-}
 
 /// What RFC 5869 uses without a salt. The FIPS module does not approve an empty one, which gives the same keys.
 const NO_SALT: [u8; 32] = [0; 32];
@@ -132,20 +127,6 @@ pub(super) struct Material<'k> {
     pub(super) padding: Padding,
 }
 
-/// How a signature is made.
-#[derive(Clone, Debug)]
-pub(super) struct Manner {
-    /// Name of the hash.
-    pub(super) hash: String,
-    /// What is signed is a hash already.
-    pub(super) prehashed: bool,
-    /// RSA: PKCS#1 v1.5 instead of PSS.
-    pub(super) pkcs1: bool,
-    /// RSA with PSS.
-    pub(super) salt: Salt,
-    pub(super) jws: bool,
-}
-
 impl<'k> Material<'k> {
     /// A secret as it is.
     pub(super) fn plain(kind: Kind, key: &'k [u8]) -> Self {
@@ -233,7 +214,9 @@ impl<'k> Material<'k> {
             return rsa_encryption::encrypt(&self.public_der()?, plaintext, self.padding);
         }
         if let Family::MlKem(set) = self.kind.family() {
-            return set.encrypt(&self.public_der()?, plaintext, data);
+            let (encapsulation, secret) = set.encapsulate(&self.public_der()?)?;
+            let body = Material::plain(Kind::Aes256, secret.as_ref()).encrypt(plaintext, data)?;
+            return Ok([encapsulation.as_ref(), &body].concat());
         }
         if let Family::Aead(algorithm) = self.kind.family()
             && fips::ENABLED
@@ -273,7 +256,8 @@ impl<'k> Material<'k> {
             return rsa_encryption::decrypt(self.key, sealed, self.padding);
         }
         if let Family::MlKem(set) = self.kind.family() {
-            return set.decrypt(self.key, sealed, data);
+            let (secret, body) = set.decapsulate(self.key, sealed)?;
+            return Material::plain(Kind::Aes256, secret.as_ref()).decrypt(body, data);
         }
         let (cipher, _) = self.cipher()?;
         let parts = sealed.split_at_checked(cipher.nonce_len());
@@ -564,25 +548,6 @@ impl hkdf::KeyType for Len {
     fn len(&self) -> usize {
         self.0
     }
-}
-
-impl Manner {
-    pub(super) fn hash_of(&self, message: &[u8]) -> Result<Vec<u8>, Failure> {
-        if self.prehashed {
-            return Ok(message.to_vec());
-        }
-        hashed(&self.hash, message)
-            .ok_or_else(|| Failure::BadRequest(format!("invalid hash algorithm {:?}", self.hash)))
-    }
-}
-
-/// SHA-1 is good enough for what old clients verify, and for nothing else: `hash/…` has none.
-fn hashed(algorithm: &str, message: &[u8]) -> Option<Vec<u8>> {
-    if algorithm == "sha1" {
-        let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, message);
-        return Some(hash.as_ref().to_vec());
-    }
-    tools::digest(algorithm, message)
 }
 
 /// Bytes that an HMAC key may have.

@@ -5,13 +5,13 @@
 //!
 //! Source: FIPS 203 §6.1 and table 3; NIST SP 800-227 (KEM-DEM).
 
-use aws_lc_rs::kem::{self, DecapsulationKey, EncapsulationKey};
+use aws_lc_rs::{
+    constant_time::verify_slices_are_equal,
+    kem::{self, Ciphertext, DecapsulationKey, EncapsulationKey, SharedSecret},
+};
 use strongroom_kit::Failure;
 
-use super::{
-    kind::Kind,
-    material::{Bytes, Material, failed},
-};
+use super::crypto::{Bytes, failed};
 
 /// A parameter set.
 pub(super) struct MlKem {
@@ -71,43 +71,44 @@ impl MlKem {
 
     /// The library checks a key only when it uses it.
     pub(super) fn is_public_key(&self, spki: &[u8]) -> bool {
-        self.encrypt(spki, &[], &[]).is_ok()
+        self.encapsulate(spki).is_ok()
     }
 
-    /// Whether it decrypts what is encrypted for it.
+    /// Whether it recovers a secret that is encapsulated for it.
     pub(super) fn is_private_key(&self, private: &[u8]) -> bool {
-        self.public_of(private)
-            .and_then(|spki| self.encrypt(&spki, &[], &[]))
-            .and_then(|sealed| self.decrypt(private, &sealed, &[]))
-            .is_ok()
+        let spki = self.public_of(private);
+        let Ok((encapsulation, sent)) = spki.and_then(|spki| self.encapsulate(&spki)) else {
+            return false;
+        };
+        self.decapsulate(private, encapsulation.as_ref())
+            .is_ok_and(|(secret, _)| {
+                verify_slices_are_equal(secret.as_ref(), sent.as_ref()).is_ok()
+            })
     }
 
-    pub(super) fn encrypt(
+    /// A new secret, and its encapsulation for a public key.
+    pub(super) fn encapsulate(
         &self,
         spki: &[u8],
-        plaintext: &[u8],
-        data: &[u8],
-    ) -> Result<Vec<u8>, Failure> {
+    ) -> Result<(Ciphertext<'static>, SharedSecret), Failure> {
         let bare = spki.strip_prefix(self.spki(&[]).as_slice());
         let key =
             EncapsulationKey::new(self.algorithm, bare.unwrap_or_default()).map_err(failed)?;
-        let (encapsulation, secret) = key.encapsulate().map_err(failed)?;
-        let body = Material::plain(Kind::Aes256, secret.as_ref()).encrypt(plaintext, data)?;
-        Ok([encapsulation.as_ref(), &body].concat())
+        key.encapsulate().map_err(failed)
     }
 
-    /// A changed encapsulation gives another secret, and so the error of a changed tag.
-    pub(super) fn decrypt(
+    /// The secret of a ciphertext, and what follows its encapsulation. A changed encapsulation gives another secret, and so the error of
+    /// a changed tag.
+    pub(super) fn decapsulate<'s>(
         &self,
         private: &[u8],
-        sealed: &[u8],
-        data: &[u8],
-    ) -> Result<Bytes, Failure> {
+        sealed: &'s [u8],
+    ) -> Result<(SharedSecret, &'s [u8]), Failure> {
         let parts = sealed.split_at_checked(self.encapsulation_len);
         let (encapsulation, body) =
             parts.ok_or_else(|| Failure::bad("invalid ciphertext length"))?;
         let key = DecapsulationKey::new(self.algorithm, private).map_err(failed)?;
         let secret = key.decapsulate(encapsulation.into()).map_err(failed)?;
-        Material::plain(Kind::Aes256, secret.as_ref()).decrypt(body, data)
+        Ok((secret, body))
     }
 }

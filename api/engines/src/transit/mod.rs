@@ -2,6 +2,7 @@
 //!
 //! | file | |
 //! |---|---|
+//! | `crypto.rs`, `manner.rs` | result types of cryptographic operations; options of signatures |
 //! | `kind.rs` | types of keys |
 //! | `material.rs`, `ml_kem.rs`, `rsa_encryption.rs`, `rsa_signatures.rs` | what is computed with them |
 //! | `effort.rs` | which of that runs in the CPU pool |
@@ -25,6 +26,7 @@ mod agreement;
 mod backup;
 mod certificates;
 mod ciphers;
+mod crypto;
 mod effort;
 mod export;
 mod import;
@@ -33,6 +35,7 @@ mod kind;
 #[cfg(test)]
 mod known_answers;
 mod managed;
+mod manner;
 mod material;
 mod ml_kem;
 mod recent;

@@ -16,8 +16,9 @@ use strongroom_kit::{Cx, Failure, Kept, Seconds, Secret, Transaction, encoding, 
 
 use super::{
     bytes,
+    crypto::Bytes,
     kind::{Family, Kind, ML_DSA},
-    material::{self, Bytes, Derivation, EcdsaPairs, Material},
+    material::{self, Derivation, EcdsaPairs, Material},
     recent::Recent,
     rsa_encryption::Padding,
 };

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use strongroom_kit::Failure;
 use zeroize::Zeroizing;
 
-use super::material::{Bytes, failed};
+use super::crypto::{Bytes, failed};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]

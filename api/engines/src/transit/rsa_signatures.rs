@@ -24,18 +24,10 @@ use sha2::{
 use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
 use strongroom_kit::{Failure, fips};
 
-use super::material::{Manner, failed};
-
-/// How long the salt of PSS is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Salt {
-    /// As long as can be. When verifying: as it is.
-    Auto,
-    /// As the hash.
-    Hash,
-    /// So many bytes.
-    Bytes(usize),
-}
+use super::{
+    crypto::failed,
+    manner::{Manner, Salt},
+};
 
 /// A hash that the first library signs.
 struct Fast {

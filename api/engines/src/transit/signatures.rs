@@ -18,9 +18,9 @@ use super::{
     first, input,
     kind::{Family, Kind},
     managed,
-    material::{Manner, mac},
+    manner::{Manner, Salt},
+    material::mac,
     ring::{Key, Ring},
-    rsa_signatures::Salt,
 };
 
 /// Longest salt: of a key with 4096 bits.

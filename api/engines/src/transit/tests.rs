@@ -67,7 +67,7 @@ async fn what_a_real_server_made_is_good_here() {
     let all: Vec<Recorded> =
         serde_json::from_str(include_str!("../../recorded/transit.json")).unwrap();
     assert_eq!(all.len(), 16);
-    let mount = TestMount::new(&super::super::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     for recorded in all {
         let name = &recorded.name;
         data(&mount, "restore", json!({ "backup": recorded.backup })).await;
@@ -134,7 +134,7 @@ async fn check(mount: &TestMount<'_>, name: &str, recorded: &Recorded) {
 /// A key goes from one server to another as it would from a customer's: encrypted for the other's wrapping key.
 #[tokio::test]
 async fn keys_travel_encrypted() {
-    let [home, away] = [(); 2].map(|()| TestMount::new(&super::super::TRANSIT));
+    let [home, away] = [(); 2].map(|()| TestMount::new(&crate::tables::TRANSIT));
     let wrapping = read(&home, "wrapping_key").await;
     assert_eq!(wrapping, read(&home, "wrapping_key").await);
     let body = json!({"type": "rsa-4096", "public_key": wrapping["public_key"]});
@@ -182,7 +182,7 @@ async fn keys_travel_encrypted() {
 
 #[tokio::test]
 async fn a_public_key_is_completed_by_its_private_one() {
-    let [home, away] = [(); 2].map(|()| TestMount::new(&super::super::TRANSIT));
+    let [home, away] = [(); 2].map(|()| TestMount::new(&crate::tables::TRANSIT));
     let wrapping = read(&home, "wrapping_key").await;
     let body = json!({"type": "rsa-4096", "public_key": wrapping["public_key"]});
     data(&away, "keys/home/import", body).await;
@@ -261,7 +261,7 @@ async fn a_public_key_is_completed_by_its_private_one() {
 
 #[test]
 fn what_is_imported_is_checked() {
-    let mount = TestMount::new(&super::super::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     for (body, why) in [
         (json!({"ciphertext": HELLO}), "crypto/rsa: decryption error"),
         (
@@ -299,7 +299,7 @@ fn what_is_imported_is_checked() {
 
 #[test]
 fn two_sides_make_the_same_key() {
-    let mount = TestMount::new(&super::super::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     let write = |path: &str, body: Value| mount.data(Operation::Write, path, body).unwrap();
     for curve in ["ecdsa-p256", "ecdsa-p384", "ecdsa-p521"] {
         let [a, b] = ["a", "b"].map(|side| {
@@ -337,7 +337,7 @@ fn two_sides_make_the_same_key() {
 fn keys_have_certificates() {
     let recorded: Value =
         serde_json::from_str(include_str!("../../recorded/transit_certificates.json")).unwrap();
-    let mount = TestMount::new(&super::super::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     let write = |path: &str, body: Value| mount.data(Operation::Write, path, body).unwrap();
     write("restore/tls", json!({"backup": recorded["backup"]}));
     let shown = || {
@@ -415,7 +415,7 @@ fn read_public(mount: &TestMount<'_>, name: &str) -> Value {
 
 #[test]
 fn versions_come_and_go_and_say_so() {
-    let mount = TestMount::new(&super::super::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     let write = |path: &str, body: Value| mount.data(Operation::Write, path, body).unwrap();
     let old = write("encrypt/k", json!({"plaintext": HELLO}))["ciphertext"].clone();
     for _ in 0..3 {
@@ -594,7 +594,7 @@ fn versions_come_and_go_and_say_so() {
 
 #[test]
 fn a_mistake_in_a_batch_is_its_items_own() {
-    let mount = TestMount::new(&super::super::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     let batch =
         json!({"batch_input": [{"plaintext": HELLO, "reference": "a"}, {"plaintext": "%"}]});
     let answer = mount.ask(Operation::Write, "encrypt/k", &batch).unwrap();
@@ -615,7 +615,7 @@ fn a_mistake_in_a_batch_is_its_items_own() {
 
 #[test]
 fn a_batch_in_the_cpu_pool_keeps_its_order_and_its_errors() {
-    let mount = TestMount::new(&super::super::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     let text = |at: usize| match at {
         700 => "%".to_owned(),
         _ => BASE64_STANDARD.encode(at.to_string()),
@@ -637,7 +637,7 @@ fn a_batch_in_the_cpu_pool_keeps_its_order_and_its_errors() {
 
 #[test]
 fn a_key_is_rotated_at_its_first_use_after_its_time() {
-    let mut mount = TestMount::new(&super::super::TRANSIT);
+    let mut mount = TestMount::new(&crate::tables::TRANSIT);
     let hour = json!({"auto_rotate_period": "1h"});
     mount.ask(Operation::Write, "keys/k", hour).unwrap();
     let version = |mount: &TestMount<'_>| {
@@ -652,7 +652,7 @@ fn a_key_is_rotated_at_its_first_use_after_its_time() {
 
 #[test]
 fn no_plaintext_has_the_convergent_nonce_of_another_with_associated_data() {
-    let mount = TestMount::new(&super::super::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     let nonce = |plaintext: &[u8], data: &[u8]| {
         let [plaintext, data] = [plaintext, data].map(|bytes| BASE64_STANDARD.encode(bytes));
         let body = json!({"plaintext": plaintext, "associated_data": data, "context": CONTEXT, "convergent_encryption": true});
@@ -666,7 +666,7 @@ fn no_plaintext_has_the_convergent_nonce_of_another_with_associated_data() {
 #[test]
 fn the_public_key_of_ml_kem_encrypts_for_the_private_one() {
     for kind in ["mlkem-512", "mlkem-768", "mlkem-1024"] {
-        let mount = TestMount::new(&super::super::TRANSIT);
+        let mount = TestMount::new(&crate::tables::TRANSIT);
         let write = |path: &str, body: Value| mount.data(Operation::Write, path, body).unwrap();
         let mut settings =
             json!({"type": kind, "exportable": true, "allow_plaintext_backup": true});

@@ -35,7 +35,7 @@ async fn refuses(mount: &TestMount<'_>, path: &str, body: Value, text: &str) {
 async fn with_rsa_key() -> (TestMount<'static>, Value) {
     let recorded: Value =
         serde_json::from_str(include_str!("../../recorded/transit_pkcs1v15.json")).unwrap();
-    let mount = TestMount::new(&crate::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     data(&mount, "restore", json!({"backup": recorded["backup"]})).await;
     (mount, recorded["ciphertext"].clone())
 }
@@ -162,7 +162,7 @@ async fn options_that_cannot_be_honored_are_refused() {
 
 #[tokio::test]
 async fn a_pure_signature_has_no_context_and_no_hash() {
-    let mount = TestMount::new(&crate::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     for kind in ["ed25519", "mldsa-44"] {
         data(&mount, &format!("keys/{kind}"), json!({"type": kind})).await;
         let body = json!({"input": HELLO, "prehashed": true});
@@ -196,7 +196,7 @@ async fn a_pure_signature_has_no_context_and_no_hash() {
 
 #[tokio::test]
 async fn a_batch_of_signatures_names_the_public_key_as_vault_does() {
-    let mount = TestMount::new(&crate::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     data(
         &mount,
         "keys/k",
@@ -214,7 +214,7 @@ async fn a_batch_of_signatures_names_the_public_key_as_vault_does() {
 
 #[tokio::test]
 async fn an_empty_ciphertext_fails_only_its_own_item() {
-    let mount = TestMount::new(&crate::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     let good = data(&mount, "encrypt/k", json!({"plaintext": HELLO})).await;
     let empty = json!({"ciphertext": ""});
     for (path, items, code, status) in [
@@ -241,7 +241,7 @@ async fn an_empty_ciphertext_fails_only_its_own_item() {
 
 #[tokio::test]
 async fn a_batch_of_5000_reads_as_much_as_a_batch_of_one() {
-    let mount = TestMount::new(&crate::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     let mut item = data(&mount, "encrypt/k", json!({"plaintext": HELLO})).await;
     item["hmac"] = data(&mount, "hmac/k", json!({"input": HELLO})).await["hmac"].take();
     (item["plaintext"], item["input"]) = (HELLO.into(), HELLO.into());
@@ -264,7 +264,7 @@ async fn a_batch_of_5000_reads_as_much_as_a_batch_of_one() {
 
 #[tokio::test]
 async fn values_may_come_from_files() {
-    let mount = TestMount::new(&crate::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     let saved = |value: &Value| format!("\u{feff}{}\r\n", value.as_str().unwrap());
     let sealed = data(&mount, "encrypt/k", json!({"plaintext": HELLO})).await;
     let body = json!({"ciphertext": saved(&sealed["ciphertext"])});
@@ -291,7 +291,7 @@ async fn values_may_come_from_files() {
 
 #[tokio::test]
 async fn ml_dsa_reads_back_as_it_was_requested() {
-    let mount = TestMount::new(&crate::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     let request = json!({"type": "ml-dsa", "parameter_set": "65", "exportable": true, "allow_plaintext_backup": true});
     data(&mount, "keys/k", request.clone()).await;
     let backup = mount.data(Read, "backup/k", "{}").unwrap();
@@ -327,7 +327,7 @@ async fn ml_dsa_reads_back_as_it_was_requested() {
 
 #[tokio::test]
 async fn a_backup_has_vaults_number_for_an_hmac_key() {
-    let mount = TestMount::new(&crate::TRANSIT);
+    let mount = TestMount::new(&crate::tables::TRANSIT);
     for kind in ["hmac", "xchacha20-poly1305"] {
         let body = json!({"type": kind, "key_size": 32, "exportable": true, "allow_plaintext_backup": true});
         data(&mount, &format!("keys/{kind}"), body).await;

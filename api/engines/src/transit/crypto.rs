@@ -1,0 +1,11 @@
+//! The result types of all cryptographic operations: secret bytes, and one error that reveals nothing.
+
+use strongroom_kit::Failure;
+use zeroize::Zeroizing;
+
+/// Bytes that are wiped.
+pub(super) type Bytes = Zeroizing<Vec<u8>>;
+
+pub(super) fn failed<E>(_: E) -> Failure {
+    Failure::Internal("a cryptographic operation on a transit key failed".to_owned())
+}
