@@ -548,3 +548,6 @@ impl Group {
         self.version += 1;
     }
 }
+
+/// Where each entity has a value of its own.
+pub const ENTITIES: &str = Entity::FOLDER;

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, Kept, Name, Transaction, made, table::is_name};
 
-use super::methods::Method;
+use super::records::Method;
 use crate::{
     Standing,
     records::{Entity, Group, by_id},

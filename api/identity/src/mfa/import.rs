@@ -4,7 +4,7 @@ use strongroom_kit::{Failure, Secret, Transaction, table::is_name};
 
 use super::{
     enforcements::Enforcement,
-    methods::{AppKey, Method, place},
+    records::{AppKey, Method, place},
 };
 use crate::{
     import::check_id,

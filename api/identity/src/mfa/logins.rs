@@ -7,7 +7,7 @@ use strongroom_kit::{Failure, Grant, Kept, Secret, Transaction, made, table::is_
 
 use super::{
     enforcements::Enforcement,
-    methods::{AppKey, Method, place},
+    records::{AppKey, Method, Uses, place},
 };
 use crate::{Standing, totp as codes};
 
@@ -72,21 +72,6 @@ pub enum Verdict {
     Right,
     /// It may not, and this is why, in Vault's words.
     Wrong(String),
-}
-
-/// What is known of the use of somebody's key.
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Uses {
-    /// Periods of which the code was used, as long as one of them could be used again.
-    steps: Vec<u64>,
-    /// Wrong codes since the last right one.
-    failed: u32,
-    /// When that was, seconds since the Unix epoch.
-    failed_at: u64,
-}
-
-impl Kept for Uses {
-    const FOLDER: &str = "mfa-uses";
 }
 
 /// Looks at the codes that somebody shows for `demands`. What it notes has to be committed, whatever it says.

@@ -2,10 +2,7 @@
 
 use strongroom_kit::{Failure, Transaction};
 
-use super::{
-    logins::Uses,
-    methods::{AppKey, Method, place},
-};
+use super::records::{AppKey, Method, Uses, place};
 use crate::records::Entity;
 
 /// Moves the secrets of `from` to the entity `to`, with their used codes and lockouts. `force` replaces a secret that `to` has. Returns a

@@ -1,4 +1,4 @@
-//! TOTP methods: their settings, and each user's key.
+//! Manages TOTP methods, and generates each user's key.
 
 use std::collections::BTreeMap;
 
@@ -9,51 +9,15 @@ use strongroom_kit::{
     table::is_name,
 };
 
-use super::enforcements;
+use super::{
+    enforcements,
+    records::{AppKey, Method, place},
+};
 use crate::{
     records::{Entity, by_id},
     totp::{self as codes, Algorithm, Manner},
     views::Listed,
 };
-
-/// A method. By its id.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Method {
-    pub(crate) id: String,
-    /// Can be empty.
-    pub(crate) name: String,
-    pub(super) issuer: String,
-    pub(crate) manner: Manner,
-    /// Bytes of new keys.
-    pub(super) key_size: i64,
-    /// Pixels of a side of the QR code; 0: none.
-    pub(super) qr_size: i64,
-    /// Wrong codes after which somebody has to wait.
-    pub(crate) max_validation_attempts: u32,
-}
-
-impl Kept for Method {
-    const FOLDER: &str = "mfa-method";
-}
-
-/// The key of somebody's app, in base32.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct AppKey {
-    pub(crate) key: Secret,
-    /// The settings of an imported enrollment, which replace those of the method.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) manner: Option<Manner>,
-}
-
-impl Kept for AppKey {
-    const FOLDER: &str = "mfa-key";
-    const WRAPPED: bool = true;
-}
-
-/// Where the key of an entity's app is, and what is known of its use.
-pub(crate) fn place(method: &str, entity_id: &str) -> String {
-    [method, "/", entity_id].concat()
-}
 
 /// An MFA method.
 #[derive(Serialize, JsonSchema)]
@@ -301,7 +265,7 @@ pub(crate) async fn remove(cx: Cx<'_>, ask: Named) -> Result<(), Failure> {
 fn forget(store: &Transaction<'_>, method: &str, entity_id: &str) {
     let place = place(method, entity_id);
     store.remove::<AppKey>(&place);
-    store.remove::<super::logins::Uses>(&place);
+    store.remove::<super::records::Uses>(&place);
 }
 
 /// Selects an entity's TOTP secret.

@@ -2,6 +2,7 @@
 //!
 //! | file | |
 //! |---|---|
+//! | `records.rs` | stored methods, keys and attempts |
 //! | `methods.rs` | how codes are, and the keys of people's apps |
 //! | `merge.rs` | the secrets of merged entities |
 //! | `enforcements.rs` | which logins need one |
@@ -16,6 +17,7 @@ pub(super) mod import;
 mod logins;
 mod merge;
 mod methods;
+mod records;
 #[cfg(test)]
 mod tests;
 

@@ -6,73 +6,15 @@ use std::collections::BTreeMap;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Change, Cx, Data, Failure, Kept, Name, Seconds, Secret, Transaction, made};
+use strongroom_kit::{Change, Cx, Data, Failure, Name, Seconds, Secret, Transaction, made};
 
 use super::{
-    keys::{DEFAULT, NamedKey},
-    provider::Provider,
+    named_key::{DEFAULT, NamedKey},
+    records::{ALLOW_ALL, Assignment, ById, Client, ID, OPENID, Provider, Scope},
     template,
 };
-use crate::{Standing, views::Listed};
+use crate::views::Listed;
 
-/// A program.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Client {
-    pub(crate) client_id: String,
-    /// Only of confidential ones.
-    pub(crate) client_secret: Option<Secret>,
-    pub(crate) redirect_uris: Vec<String>,
-    pub(crate) assignments: Vec<String>,
-    /// The named key that signs its tokens.
-    pub(crate) key: String,
-    pub(crate) id_token_ttl: Seconds,
-    pub(crate) access_token_ttl: Seconds,
-}
-
-impl Kept for Client {
-    const FOLDER: &str = "oidc-client";
-    const WRAPPED: bool = true;
-}
-
-/// A client's name, by its id.
-#[derive(Serialize, Deserialize)]
-pub(super) struct ById(pub(super) String);
-
-impl Kept for ById {
-    const FOLDER: &str = "oidc-client-id";
-}
-
-impl Client {
-    /// The one of this id.
-    pub(crate) async fn by_id(store: &Transaction<'_>, id: &str) -> Result<Option<Self>, Failure> {
-        // Nobody else's names are looked up.
-        if id.len() != ID || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-            return Ok(None);
-        }
-        match store.get::<ById>(id).await? {
-            Some(ById(name)) => store.get(&name).await,
-            None => Ok(None),
-        }
-    }
-
-    /// Whether somebody may log in there.
-    pub(crate) async fn is_for(
-        &self,
-        store: &Transaction<'_>,
-        who: &Standing,
-    ) -> Result<bool, Failure> {
-        for name in &self.assignments {
-            let assignment = Assignment::get(store, name).await?;
-            if assignment.is_some_and(|assignment| assignment.has(who)) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-}
-
-/// Letters of a client id.
-const ID: usize = 32;
 /// Of a client's secret, without what it begins with.
 const SECRET: usize = 64;
 
@@ -260,46 +202,6 @@ fn check_unused(what: &str, name: &str, users: &[String], of: &str) -> Result<()
     )))
 }
 
-/// Entities and groups that may log in to an OIDC client.
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(crate) struct Assignment {
-    /// IDs of the entities that may log in to clients with this assignment. `*` allows all.
-    entity_ids: Vec<String>,
-    /// IDs of the groups whose members may log in to clients with this assignment.
-    group_ids: Vec<String>,
-}
-
-impl Kept for Assignment {
-    const FOLDER: &str = "oidc-assignment";
-}
-
-/// There from the start: everybody.
-const ALLOW_ALL: &str = "allow_all";
-
-impl Assignment {
-    async fn get(store: &Transaction<'_>, name: &str) -> Result<Option<Self>, Failure> {
-        if name == ALLOW_ALL {
-            let all = || vec!["*".to_owned()];
-            return Ok(Some(Self {
-                entity_ids: all(),
-                group_ids: all(),
-            }));
-        }
-        if !strongroom_kit::table::is_name(name) {
-            return Ok(None);
-        }
-        store.get(name).await
-    }
-
-    fn has(&self, who: &Standing) -> bool {
-        let holds = |ids: &[String], id: &str| ids.iter().any(|its| its == "*" || its == id);
-        let mut groups = who.groups.iter();
-        holds(&self.entity_ids, &who.entity.id)
-            || groups.any(|group| holds(&self.group_ids, &group.id))
-    }
-}
-
 /// Makes or changes one.
 pub(crate) async fn assign(cx: Cx<'_>, change: Change<Assignment>) -> Result<(), Failure> {
     if change.name == ALLOW_ALL {
@@ -338,23 +240,6 @@ pub(crate) async fn unassign(cx: Cx<'_>, Name { name }: Name) -> Result<(), Fail
     cx.store.remove::<Assignment>(&name);
     Ok(())
 }
-
-/// An OIDC scope and its claims.
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(crate) struct Scope {
-    /// Description of the scope.
-    pub(crate) description: String,
-    /// Claims that the scope adds: a JSON object, optionally base64-encoded, with identity templates such as `{{identity.entity.name}}`.
-    pub(crate) template: String,
-}
-
-impl Kept for Scope {
-    const FOLDER: &str = "oidc-scope";
-}
-
-/// What every request for a token has, and nobody can define.
-pub(crate) const OPENID: &str = "openid";
 
 /// Makes or changes one.
 pub(crate) async fn change_scope(cx: Cx<'_>, change: Change<Scope>) -> Result<(), Failure> {

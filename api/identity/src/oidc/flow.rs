@@ -22,10 +22,8 @@ use strongroom_kit::{
 };
 
 use super::{
-    NamedKey, Unchecked,
-    clients::{Client, OPENID, Scope},
-    known_key,
-    provider::Provider,
+    NamedKey, Unchecked, known_key,
+    records::{Client, OPENID, Provider, Scope},
     standing_of, template,
 };
 use crate::Standing;

@@ -1,21 +1,16 @@
 //! Stores OIDC keys, roles, scopes and clients that come from another server. No key is rotated.
 
-use std::collections::BTreeMap;
-
 use strongroom_kit::{Failure, Seconds, Secret, Transaction, table::is_name};
 
 use super::{
-    clients::{ById, Client, Scope},
-    jwk,
-    keys::NamedKey,
+    jwk::{self, Jwk},
+    named_key::NamedKey,
+    records::{ById, Client, Scope},
     roles::Role,
     signing::make_now,
     template,
 };
 use crate::import::check_id;
-
-/// The members of a JSON Web Key (RFC 7517), with `kid` and `alg`.
-pub type Jwk = BTreeMap<String, Secret>;
 
 /// A named key.
 #[derive(Debug, Default)]

@@ -12,10 +12,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use strongroom_kit::{Failure, Secret};
 use zeroize::Zeroizing;
 
-use super::{
-    import::Jwk,
-    signing::{Algorithm, PrivateKey, PublicKey, Scheme},
-};
+use super::signing::{Algorithm, PrivateKey, PublicKey, Scheme};
 use crate::import::check_id;
 
 /// The members that may be published.
@@ -124,3 +121,6 @@ pub(super) fn private(jwk: &Jwk) -> Result<PrivateKey, Failure> {
         key: BASE64_URL_SAFE_NO_PAD.encode(pkcs8.as_slice()).into(),
     })
 }
+
+/// The members of a JSON Web Key (RFC 7517), with `kid` and `alg`.
+pub type Jwk = BTreeMap<String, Secret>;

@@ -7,7 +7,9 @@ mod flow_tests;
 pub(super) mod import;
 mod jwk;
 mod keys;
+mod named_key;
 mod provider;
+mod records;
 mod roles;
 mod signing;
 mod successor;
@@ -26,13 +28,15 @@ use strongroom_kit::{
 };
 
 use self::{
-    clients::{Assignment, Client, Scope},
-    keys::NamedKey,
-    provider::Provider,
+    named_key::NamedKey,
+    records::{Assignment, Client, Provider, Scope},
     roles::Role,
     signing::{Algorithm, PublicKey, Unchecked},
 };
-use super::{records::Entity, records::by_id, standing};
+use super::{
+    records::{Entity, by_id},
+    standing,
+};
 
 pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
     token_rows().into_iter().chain(provider_rows())

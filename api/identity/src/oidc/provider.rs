@@ -4,71 +4,15 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Name, Plain, Transaction};
+use strongroom_kit::{Answer, Change, Cx, Data, Failure, Name, Plain};
 
 use super::{
-    Config, PublicKeys,
-    clients::{self, Client, OPENID, Scope},
-    keys::{DEFAULT, NamedKey},
-    known_key,
+    PublicKeys, clients, known_key,
+    named_key::{DEFAULT, NamedKey},
+    records::{Client, OPENID, Provider, Scope},
     signing::Algorithm,
 };
 use crate::views::Listed;
-
-/// An OIDC provider.
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(crate) struct Provider {
-    /// Client IDs that may use the provider. `*` allows all.
-    allowed_client_ids: Vec<String>,
-    /// Scheme, host and optional port for the `iss` claim, such as `https://vault.example.com:8200`. Empty uses the `issuer` of
-    /// `oidc/config`. Responses contain the complete issuer URL.
-    issuer: String,
-    /// Names of the scopes that clients may request, in addition to `openid`.
-    pub(crate) scopes_supported: Vec<String>,
-}
-
-impl Kept for Provider {
-    const FOLDER: &str = "oidc-provider";
-}
-
-impl Provider {
-    /// The one of this name; `default` is there from the start.
-    pub(crate) async fn get(store: &Transaction<'_>, name: &str) -> Result<Option<Self>, Failure> {
-        let stored = store.get::<Self>(name).await?;
-        let default = || Self {
-            allowed_client_ids: vec!["*".to_owned()],
-            ..Self::default()
-        };
-        Ok(stored.or_else(|| (name == DEFAULT).then(default)))
-    }
-
-    /// Whether a program may use it.
-    pub(crate) fn is_for(&self, client_id: &str) -> bool {
-        let mut allowed = self.allowed_client_ids.iter();
-        allowed.any(|allowed| allowed == "*" || allowed == client_id)
-    }
-
-    /// Scheme, host and port.
-    async fn host(&self, cx: Cx<'_>) -> Result<String, Failure> {
-        if !self.issuer.is_empty() {
-            return Ok(self.issuer.clone());
-        }
-        let config = cx.store.get::<Config>("").await?;
-        Ok(config.unwrap_or_default().issuer)
-    }
-
-    /// Who its tokens say they are from.
-    pub(crate) async fn issuer(&self, cx: Cx<'_>, name: &str) -> Result<String, Failure> {
-        let host = self.host(cx).await?;
-        Ok([&host, "/v1/", cx.request.mount.path, "oidc/provider/", name].concat())
-    }
-
-    async fn shown(mut self, cx: Cx<'_>, name: &str) -> Result<Self, Failure> {
-        self.issuer = self.issuer(cx, name).await?;
-        Ok(self)
-    }
-}
 
 /// Makes or changes one.
 pub(crate) async fn change(cx: Cx<'_>, change: Change<Provider>) -> Result<Answer, Failure> {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Kept, Seconds, Transaction, made};
 
 use super::{
-    keys::{DEFAULT, NamedKey},
+    named_key::{DEFAULT, NamedKey},
     template,
 };
 
