@@ -16,12 +16,14 @@ use strongroom_kit::{
 };
 
 use crate::{
-    are_same_policies,
+    check::require,
     jose::{
         Token,
         keys::{self, Source},
     },
-    named, policies_as_text, require, texts,
+    metadata::texts,
+    named,
+    policies::{are_same_policies, policies_as_text},
 };
 
 pub(crate) mod api;

@@ -4,7 +4,7 @@
 
 use strongroom_kit::{Ask, Change, Failure, Fields, case::Case as _, fields::Sent, table::is_name};
 
-use crate::require;
+use crate::check::require;
 pub use crate::{
     approle::import as approle,
     aws::{

@@ -6,7 +6,7 @@ use strongroom_kit::{
 };
 
 use super::{Role, Settings, expiry, save, secret_id::SecretId};
-use crate::{import, require, strict};
+use crate::{check::require, import, strict};
 
 /// Where the secret IDs of an imported role go.
 pub struct RoleFolder(String);

@@ -32,6 +32,7 @@ mod login;
 mod secret_id;
 #[cfg(test)]
 mod tests;
+mod tidy;
 
 /// OpenBao declares them for every operation of the path.
 const PAGINATION: &[Unsupported] = &[
@@ -63,9 +64,9 @@ pub(crate) fn endpoints() -> Endpoints {
         write ("role/{name}/secret-id-accessor/lookup",  secret_id::show_accessor,     "Reads the properties of a secret ID by its accessor"),
         write ("role/{name}/secret-id-accessor/destroy", secret_id::destroy_accessor,  "Destroys a secret ID by its accessor"),
         delete("role/{name}/secret-id-accessor/destroy", secret_id::destroy_accessor,  "Destroys a secret ID by its accessor"),
-        write ("tidy/secret-id",                         expiry::tidy,                 "Deletes expired secret IDs from storage, which also happens automatically").runs(Where::Leader),
+        write ("tidy/secret-id",                         tidy::tidy,                   "Deletes expired secret IDs from storage, which also happens automatically").runs(Where::Leader),
     ])
-    .regularly(expiry::INTERVAL, expiry::clear)
+    .regularly(tidy::INTERVAL, tidy::clear)
     .renews_by(login::renew)
     .tells_roles_by(login::role_name)
 }
@@ -266,7 +267,7 @@ async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
     cx.store.remove::<Place>(&role.name);
     strict::unmark(cx, &role.name);
     cx.store.remove::<Role>(&place(&role.role_id)?);
-    expiry::clear_role(cx, &role.folder).await
+    tidy::clear_role(cx, &role.folder).await
 }
 
 /// The role ID of a role.

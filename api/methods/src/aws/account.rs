@@ -19,7 +19,7 @@ use strongroom_kit::{Change, Cx, Failure, Kept, Text, table::is_name};
 use url::form_urlencoded::Serializer;
 
 use super::Client;
-use crate::require;
+use crate::check::require;
 
 /// The IAM role that the server assumes for calls about another AWS account.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]

@@ -8,8 +8,8 @@ use strongroom_kit::{Answer, Change, Cx, Failure, Kept, Secret, remote::Retry, s
 use url::Url;
 
 use crate::{
+    check::require,
     cloud::{self, Metadata},
-    require,
 };
 
 const IAM: Metadata = Metadata {

@@ -32,7 +32,9 @@ mod account;
 mod config;
 pub(crate) mod ec2;
 mod iam;
+mod import;
 mod login;
+mod login_request;
 mod role;
 mod sts;
 #[cfg(test)]
@@ -43,7 +45,7 @@ pub use self::{
         access_list::{ImportedInstance, import_instance},
         deny_list::import_denied_tag,
     },
-    role::{ImportedRole, import_role},
+    import::{ImportedRole, import_role},
 };
 
 const UNSUPPORTED_CLIENT: &[Unsupported] =

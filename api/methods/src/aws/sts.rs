@@ -7,16 +7,19 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
-use strongroom_cloud::aws::sigv4::FORM;
-use strongroom_cloud::aws::{partition::is_sts, sigv4::is_transient, xml};
+use strongroom_cloud::aws::{
+    partition::is_sts,
+    sigv4::{FORM, is_transient},
+    xml,
+};
 use strongroom_kit::{
     Failure, Fields, Text, encoding,
     remote::{Call, Trust},
 };
 use url::Url;
 
-use super::{Client, login::Login};
-use crate::require;
+use super::{Client, login_request::Login};
+use crate::check::require;
 
 const GLOBAL: &str = "sts.amazonaws.com";
 const SERVER_ID: &str = "x-vault-aws-iam-server-id";

@@ -11,8 +11,8 @@ use strongroom_kit::{
 };
 use url::Url;
 
-use super::client::StoredSecret;
-use crate::{cloud, require};
+use super::secret::StoredSecret;
+use crate::{check::require, cloud};
 
 /// Vault's defaults.
 const MAX_RETRIES: i64 = 3;

@@ -1,52 +1,28 @@
 //! Logins: verifies an access token, and issues a token for the principal that it names.
 
-use schemars::JsonSchema;
-use serde::Deserialize;
 use serde_json::Value;
 use strongroom_kit::{
-    Alias, Answer, Cx, Failure, Grant, Reply as _, Secret, case::Case as _, elsewhere,
-    remote::Trust,
+    Alias, Answer, Cx, Failure, Grant, Reply as _, case::Case as _, elsewhere, remote::Trust,
 };
 
 use super::{
     Role, Settings,
     client::Service,
+    login_request::LoginRequest,
     lookup,
     role::{NO_LOCATIONS, Principal, resource_id},
     tenant,
 };
 use crate::{
+    check::require,
     cloud::{self, claim},
     jose::{
         Token,
         keys::Source,
         validity::{self, Expected},
     },
-    require, texts,
+    metadata::texts,
 };
-
-/// Credentials for an Azure login. The role's constraints are checked against the access token, and against Azure Resource Manager if the
-/// mount has credentials. A field that neither confirms is ignored with a warning.
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(super) struct LoginRequest {
-    /// Name of the role to log in with.
-    role: String,
-    /// An access token issued by Entra ID.
-    jwt: Secret,
-    /// Resource group of the client. Required if the role has resource constraints and neither the access token nor `resource_id` names a
-    /// resource.
-    pub(super) resource_group_name: String,
-    /// Resource ID of the client. If the access token names no resource, the token's principal must be a managed identity of this one.
-    pub(super) resource_id: String,
-    /// Subscription ID of the client. Required if the role has resource constraints and neither the access token nor `resource_id` names a
-    /// resource.
-    pub(super) subscription_id: String,
-    /// Name of the client's virtual machine. Ignored if `vmss_name` is set or the access token does not confirm it.
-    vm_name: String,
-    /// Name of the client's virtual machine scale set. Ignored with a warning unless the access token confirms it.
-    vmss_name: String,
-}
 
 /// The claims of a valid token of the tenant.
 async fn verify(cx: Cx<'_>, settings: &Settings, jwt: &str) -> Result<Value, Failure> {

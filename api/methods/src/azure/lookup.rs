@@ -12,13 +12,13 @@ use url::Url;
 use super::{
     Role,
     client::Service,
-    login::LoginRequest,
+    login_request::LoginRequest,
     resource_id::{IDENTITY, MACHINE, ResourceId},
     role::Principal,
 };
 use crate::{
+    check::require,
     cloud::{api::Api, within},
-    require,
 };
 
 /// Values of `api-version`.

@@ -16,10 +16,12 @@ use crate::{cloud, named};
 mod client;
 mod config;
 mod login;
+mod login_request;
 mod lookup;
 mod resource_id;
 mod role;
 mod rotation;
+mod secret;
 mod tenant;
 #[cfg(test)]
 mod tests;

@@ -9,12 +9,13 @@ use strongroom_kit::{
 
 use super::{
     Settings,
-    client::StoredSecret,
     resource_id::{IDENTITY, MACHINE, ResourceId, SCALE_SET},
+    secret::StoredSecret,
 };
 use crate::{
+    check::require,
     cloud::{self, Bounds, claim, within},
-    named, require,
+    named,
 };
 
 pub(super) const NO_LOCATIONS: &str = "bound_locations cannot be checked until the mount has client_secret or use_server_credentials, so this role rejects every login";

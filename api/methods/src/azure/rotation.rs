@@ -12,9 +12,10 @@ use strongroom_kit::{Cx, Failure, Secret, elsewhere, made, remote::Retry, table:
 
 use super::{
     Settings,
-    client::{NextSecret, Service, StoredSecret},
+    client::Service,
+    secret::{NextSecret, StoredSecret},
 };
-use crate::{cloud::api::Api, require};
+use crate::{check::require, cloud::api::Api};
 
 /// How old a new secret is before it is used, and how often that is checked.
 pub(super) const DELAY: Duration = Duration::from_secs(60);

@@ -238,7 +238,7 @@ pub fn import_crl(
     serials: BTreeSet<String>,
 ) -> Result<(), Failure> {
     let is_decimal = |serial: &String| serial.bytes().all(|byte| byte.is_ascii_digit());
-    crate::require(
+    crate::check::require(
         serials.iter().all(is_decimal),
         "a serial number is negative or malformed",
     )?;

@@ -12,7 +12,7 @@ use super::{
     ocsp::OcspError,
     role::{self, Settings},
 };
-use crate::{are_same_policies, policies_as_text};
+use crate::policies::{are_same_policies, policies_as_text};
 
 /// Parameters of a login with a TLS client certificate.
 #[derive(Default, Deserialize, JsonSchema)]

@@ -10,8 +10,8 @@ use strongroom_kit::{
 };
 
 use crate::{
+    check::require,
     cloud::{self, Metadata},
-    require,
 };
 
 pub(super) const UNSUPPORTED: &[Unsupported] = &[

@@ -1,6 +1,5 @@
 //! Logins: who has signed a token, and what it therefore proves.
 
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use strongroom_kit::{
     Alias, Cx, Failure, Grant,
@@ -11,8 +10,9 @@ use strongroom_kit::{
     table::is_name,
 };
 
-use super::{Role, Settings, lookup::Google};
+use super::{Role, Settings, lookup::Google, workload::Workload};
 use crate::{
+    check::require,
     cloud::{self, Bounds as _, Login, claim},
     jose::{
         Key, Token,
@@ -20,54 +20,20 @@ use crate::{
         keys_of_set,
         validity::{self, Expected, Leeways},
     },
-    require, texts,
+    metadata::texts,
 };
 
 const GOOGLE: [&str; 2] = ["https://accounts.google.com", "accounts.google.com"];
 /// Seconds that a client's clock may be ahead.
 const SKEW: u64 = 60;
 
-/// What is proved of who logs in; empty: not known.
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Workload {
-    pub(super) email: String,
-    pub(super) account_id: String,
-    pub(super) instance_id: String,
-    pub(super) zone: String,
-    pub(super) instance_name: String,
-    instance_created: String,
-    pub(super) instance_project: String,
-    project_number: String,
-    /// Those of the instance whose keys the role had at the login.
-    #[serde(default, skip_serializing_if = "Texts::is_empty")]
-    pub(super) labels: Texts,
-    /// A group of the role that contained the instance at the login.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub(super) instance_group: String,
-}
-
 impl Workload {
-    pub(super) fn region(&self) -> &str {
-        self.zone.rsplit_once('-').unwrap_or_default().0
-    }
-
-    /// The project that counts for `role`. The addresses of default service accounts do not say theirs.
-    pub(super) fn project(&self, role: &Role) -> &str {
-        if role.is_for_instances() {
-            return &self.instance_project;
-        }
-        let (_, domain) = self.email.split_once('@').unwrap_or_default();
-        domain
-            .strip_suffix(".iam.gserviceaccount.com")
-            .unwrap_or_default()
-    }
-
     fn metadata(&self, name: &str, role: &Role) -> Texts {
         texts([
             ("instance_creation_timestamp", &self.instance_created),
             ("instance_id", &self.instance_id),
             ("instance_name", &self.instance_name),
-            ("project_id", self.project(role)),
+            ("project_id", role.project_of(self)),
             ("project_number", &self.project_number),
             ("role", &name.fold_case()),
             ("service_account_email", &self.email),

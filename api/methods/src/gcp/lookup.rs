@@ -9,13 +9,13 @@ use strongroom_cloud::google::{
 };
 use strongroom_kit::{Cx, Failure, fields::Texts, remote::Retry};
 
-use super::{Role, Settings, config::StoredKey, login::Workload};
+use super::{Role, Settings, config::StoredKey, workload::Workload};
 use crate::{
+    check::require,
     cloud::{
         self,
         api::{Api, TokenSource, credentials_failure, may_receive_server_token},
     },
-    require,
 };
 
 /// Of the members of one instance group, with up to 500 each.

@@ -19,6 +19,7 @@ mod lookup;
 mod role;
 #[cfg(test)]
 mod tests;
+mod workload;
 
 pub use self::role::import_role;
 

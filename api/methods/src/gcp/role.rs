@@ -8,10 +8,11 @@ use strongroom_kit::{
     made, with_token_settings,
 };
 
-use super::login::Workload;
+use super::workload::Workload;
 use crate::{
+    check::require,
     cloud::{self, Bounds, within},
-    named, require,
+    named,
 };
 
 with_token_settings! {
@@ -88,6 +89,17 @@ fn split_label(label: &str) -> (&str, &str) {
 }
 
 impl Role {
+    /// The project that counts for this role. The addresses of default service accounts do not say theirs.
+    pub(super) fn project_of<'w>(&self, who: &'w Workload) -> &'w str {
+        if self.is_for_instances() {
+            return &who.instance_project;
+        }
+        let (_, domain) = who.email.split_once('@').unwrap_or_default();
+        domain
+            .strip_suffix(".iam.gserviceaccount.com")
+            .unwrap_or_default()
+    }
+
     pub(super) fn is_for_instances(&self) -> bool {
         self.r#type == "gce"
     }
@@ -190,7 +202,7 @@ impl Role {
             "service account not authorized",
         )?;
         require(
-            within(&self.bound_projects, who.project(self)),
+            within(&self.bound_projects, self.project_of(who)),
             "project not authorized",
         )?;
         require(within(&self.bound_zones, &who.zone), "zone not authorized")?;

@@ -16,7 +16,7 @@ use strongroom_kit::{
 };
 
 use self::api::{Account, Api, Team};
-use crate::{cloud, named, require, texts};
+use crate::{check::require, cloud, metadata::texts, named};
 
 mod api;
 

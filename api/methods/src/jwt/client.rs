@@ -16,7 +16,7 @@ use strongroom_kit::{
 };
 use url::form_urlencoded;
 
-use super::{config::Settings, keys::Provider};
+use super::{keys::Provider, settings::Settings};
 
 const AGES: Ages = Ages {
     fresh: Duration::from_secs(60 * 60),

@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -25,14 +26,12 @@ use strongroom_kit::{
 };
 use url::Url;
 
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-
 use super::{
     client::{self, form},
-    config::{self, Settings},
     form_post::{self, Response},
     keys::{self, Provider},
     login, role,
+    settings::{self, Settings},
     state::{self, Begun, StateKey},
 };
 use crate::jose::{
@@ -102,7 +101,7 @@ pub(super) struct Address {
 }
 
 pub(super) async fn auth_url(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Address>, Failure> {
-    let settings = config::need(cx).await?;
+    let settings = settings::need(cx).await?;
     if !settings.is_for_people() {
         return Err(Failure::bad(NOT_FOR_PEOPLE));
     }
@@ -205,7 +204,7 @@ pub(super) struct Returned {
 }
 
 pub(super) async fn callback(cx: Cx<'_>, returned: Returned) -> Result<Grant, Failure> {
-    let settings = config::need(cx).await?;
+    let settings = settings::need(cx).await?;
     let (key, begun) = state::pending(cx, &returned.state).await?;
     let posted = (settings.is_form_post() && returned.error.is_empty())
         .then(|| form_post::posted(&begun, returned.code.reveal()));
@@ -537,7 +536,7 @@ pub(super) async fn poll(cx: Cx<'_>, waiting: Waiting) -> Result<Answer, Failure
     if begun.device.is_empty() {
         return Err(failed("Expired or missing OAuth state."));
     }
-    let settings = config::need(cx).await?;
+    let settings = settings::need(cx).await?;
     let provider = provider(&settings).await?;
     let code = begun.device.clone();
     let query = [

@@ -20,7 +20,7 @@ use strongroom_kit::{
 use url::Url;
 
 use super::{
-    config,
+    settings,
     state::{self, Begun},
 };
 
@@ -73,7 +73,7 @@ pub(super) fn redirect_uri(cx: Cx<'_>, requested: &str) -> String {
 
 /// `POST oidc/callback`.
 pub(super) async fn receive(cx: Cx<'_>, form: Form) -> Result<Answer, Failure> {
-    if !config::need(cx).await?.is_form_post() {
+    if !settings::need(cx).await?.is_form_post() {
         return Err(Failure::UnsupportedOperation);
     }
     let (key, begun) = state::pending(cx, &form.state).await?;

@@ -8,9 +8,9 @@ use strongroom_kit::{
 };
 
 use super::{
-    claims, config,
+    claims,
     keys::{self, VerifyError},
-    providers, role,
+    providers, role, settings,
 };
 use crate::{
     jose::{
@@ -35,7 +35,7 @@ pub(super) struct Login {
 /// The role of a login that asks for `name`.
 pub(super) async fn role(
     cx: Cx<'_>,
-    settings: &config::Settings,
+    settings: &settings::Settings,
     name: &str,
 ) -> Result<(String, role::Settings), Failure> {
     let name = if name.is_empty() {
@@ -60,7 +60,7 @@ pub(super) async fn login(
         distributed_claim_access_token,
     }: Login,
 ) -> Result<Grant, Failure> {
-    let settings = config::need(cx).await?;
+    let settings = settings::need(cx).await?;
     let (name, role) = self::role(cx, &settings, &role).await?;
     if role.role_type == "oidc" {
         return Err(Failure::bad("role with oidc role_type is not allowed"));
@@ -94,7 +94,7 @@ pub(super) async fn login(
 
 async fn verified(
     cx: Cx<'_>,
-    settings: &config::Settings,
+    settings: &settings::Settings,
     role: &role::Settings,
     jwt: &str,
 ) -> Result<Value, Failure> {
@@ -120,7 +120,7 @@ async fn verified(
 
 /// The claims of `token`, if a key of the mount has signed it. `refuse` creates the error for a token that is at fault.
 pub(super) async fn signed_claims(
-    settings: &config::Settings,
+    settings: &settings::Settings,
     token: &Token<'_>,
     refuse: impl FnOnce(String) -> Failure,
 ) -> Result<Value, Failure> {
@@ -137,7 +137,7 @@ pub(super) async fn signed_claims(
 /// What whoever `claims` are about gets from the role, if that is for them. `access_token` is the user's, and may be empty.
 pub(super) async fn grant(
     cx: Cx<'_>,
-    settings: &config::Settings,
+    settings: &settings::Settings,
     mut claims: Value,
     (name, role): (String, &role::Settings),
     access_token: &Secret,
@@ -165,7 +165,7 @@ pub(super) async fn grant(
 
 /// Whose login it would be.
 pub(super) async fn role_name(cx: Cx<'_>, Login { role, .. }: Login) -> Result<String, Failure> {
-    let settings: config::Settings = cx.store.get("").await?.unwrap_or_default();
+    let settings: settings::Settings = cx.store.get("").await?.unwrap_or_default();
     match self::role(cx, &settings, &role).await {
         Ok((name, _)) => Ok(name),
         Err(Failure::BadRequest(_)) => Ok(String::new()),

@@ -1,7 +1,7 @@
 //! Logins by signed tokens: programs show one that they have (`jwt`), people fetch one from an identity provider (`oidc`). Both types of
 //! mounts can do both.
 //!
-//! Stored: the [`Settings`](config::Settings) of the mount and its roles.
+//! Stored: the [`Settings`](settings::Settings) of the mount and its roles.
 //!
 //! Invariants
 //! - Who logs in is said by a token that a configured key has signed, that is meant for the role, and whose time has come and not passed.
@@ -13,6 +13,7 @@ use strongroom_kit::{
 
 use crate::jose::keys;
 
+mod claim_values;
 mod claims;
 mod client;
 mod config;
@@ -21,6 +22,7 @@ mod form_post;
 mod login;
 mod providers;
 mod role;
+mod settings;
 mod state;
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ use strongroom_kit::{
     fields::Texts, settings::normalize_policies, with_token_settings,
 };
 
-use super::claims;
+use super::claim_values;
 use crate::jose::validity::Leeways;
 
 /// Seconds with a sign, which can be written as a duration.
@@ -170,7 +170,7 @@ impl Settings {
             &["string", "glob"],
         )?;
         one_of("callback_mode", &self.callback_mode, &["client", "device"])?;
-        claims::check_bound(&self.bound_claims, self.bound_claims_type == "glob")
+        claim_values::check_bound(&self.bound_claims, self.bound_claims_type == "glob")
             .map_err(Failure::BadRequest)?;
         let mut targets = BTreeSet::from(["role"]);
         for target in self.claim_mappings.values() {

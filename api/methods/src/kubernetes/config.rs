@@ -126,7 +126,7 @@ fn settle(cx: Cx<'_>, new: &mut Settings) -> Result<(), Failure> {
     )?;
     // The pod's token would be sent to a host of a tenant's choice.
     if !new.disable_local_ca_jwt && !cx.request.mounts.may_use_host() {
-        crate::require(
+        crate::check::require(
             has_ca,
             "in a namespace, kubernetes_ca_cert must be given unless disable_local_ca_jwt is true",
         )?;

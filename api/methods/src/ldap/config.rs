@@ -23,7 +23,7 @@ use strongroom_kit::{
 use url::Url;
 
 use super::filter;
-use crate::{require, response::with_defaults};
+use crate::{check::require, response::with_defaults};
 
 const TLS_VERSIONS: [&str; 4] = ["tls10", "tls11", "tls12", "tls13"];
 const USER_FILTER: &str = "({{.UserAttr}}={{.Username}})";

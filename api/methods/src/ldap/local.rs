@@ -9,7 +9,7 @@ use strongroom_kit::{
 };
 
 use super::config::Settings;
-use crate::require;
+use crate::check::require;
 
 /// Longest name, bytes.
 const MAX_NAME: usize = 256;

@@ -20,7 +20,11 @@ use super::{
     message::Entry,
     rotation,
 };
-use crate::{are_same_policies, policies_as_text, require, texts};
+use crate::{
+    check::require,
+    metadata::texts,
+    policies::{are_same_policies, policies_as_text},
+};
 
 const WRONG: &str = "ldap operation failed: failed to bind as user";
 /// Bytes. A directory may hang up on a large bind, which would show that the user exists.

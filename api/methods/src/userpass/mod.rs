@@ -20,7 +20,7 @@ use strongroom_kit::{
 };
 
 use self::password::{Turn, is_any_bcrypt, is_bcrypt, is_too_costly};
-use crate::{are_same_policies, policies_as_text};
+use crate::policies::{are_same_policies, policies_as_text};
 
 mod password;
 #[cfg(test)]
@@ -267,7 +267,7 @@ async fn renew(cx: Cx<'_>, Renewal { name, policies }: Renewal) -> Result<TokenS
 /// Creates a user with a bcrypt hash of any cost. `fields` have no password. Returns false if the hash is too costly to be checked, so
 /// that the user needs a new password.
 pub fn import_user(cx: Cx<'_>, name: &str, fields: &Fields, hash: Secret) -> Result<bool, Failure> {
-    crate::require(
+    crate::check::require(
         is_any_bcrypt(hash.reveal()),
         "the password hash is not a valid bcrypt hash",
     )?;

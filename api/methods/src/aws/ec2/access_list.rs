@@ -8,9 +8,9 @@ use strongroom_kit::{Cx, Data, Failure, Kept, Name, Secret, made};
 
 use super::{
     document::Document,
-    tidy::{self, Expiring},
+    expiration::{self, Expiring},
 };
-use crate::{aws::role::Role, require};
+use crate::{aws::role::Role, check::require};
 
 const MAX_NONCE: usize = 128;
 
@@ -117,7 +117,7 @@ pub(super) async fn admit(cx: Cx<'_>, attempt: &Attempt<'_>) -> Result<Option<St
         pending_time: document.pending_time.clone(),
         created_ms,
         updated_ms: now_ms,
-        expires_ms: tidy::expiration_ms(cx, attempt.role),
+        expires_ms: expiration::expiration_ms(cx, attempt.role),
     };
     cx.store.put(&document.instance_id, &entry)?;
     Ok(generated)
@@ -130,7 +130,7 @@ pub(super) async fn extend(cx: Cx<'_>, role: &Role, instance_id: &str) -> Result
         Failure::bad("the instance is not in the identity access list, not renewing")
     })?;
     entry.updated_ms = cx.request.now_ms;
-    entry.expires_ms = tidy::expiration_ms(cx, role);
+    entry.expires_ms = expiration::expiration_ms(cx, role);
     cx.store.put(instance_id, &entry)
 }
 
@@ -161,9 +161,9 @@ pub(in crate::aws) async fn show(
     Ok(Data(AccessListResponse {
         disallow_reauthentication: entry.nonce.reveal().is_empty(),
         client_nonce: entry.nonce,
-        creation_time: tidy::rfc3339(entry.created_ms),
-        expiration_time: tidy::rfc3339(entry.expires_ms),
-        last_updated_time: tidy::rfc3339(entry.updated_ms),
+        creation_time: expiration::rfc3339(entry.created_ms),
+        expiration_time: expiration::rfc3339(entry.expires_ms),
+        last_updated_time: expiration::rfc3339(entry.updated_ms),
         pending_time: entry.pending_time,
         role: entry.role,
     }))

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Change, Cx, Failure, Kept, encoding, pem};
 use x509_parser::public_key::PublicKey;
 
-use crate::require;
+use crate::check::require;
 
 pub(super) const BUILT_IN_PEM: &str = include_str!("certificates.pem");
 pub(super) static BUILT_IN: LazyLock<Vec<Verifier>> = LazyLock::new(|| {

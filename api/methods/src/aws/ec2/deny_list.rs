@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, Kept, Keys, Labeled, crypto::Sha256, encoding};
 
 use super::{
+    expiration::{self, Expiring},
     role_tag::RoleTag,
-    tidy::{self, Expiring},
 };
 use crate::{aws::role::Role, cloud};
 
@@ -71,7 +71,7 @@ pub(in crate::aws) async fn add(cx: Cx<'_>, path: TagPath) -> Result<(), Failure
     let entry = DeniedTag {
         value,
         created_ms: old.map_or(cx.request.now_ms, |old| old.created_ms),
-        expires_ms: tidy::expiration_ms(cx, &role),
+        expires_ms: expiration::expiration_ms(cx, &role),
     };
     cx.store.put(&name, &entry)
 }
@@ -91,8 +91,8 @@ pub(in crate::aws) async fn show(
 ) -> Result<Data<DenyListResponse>, Failure> {
     let entry: DeniedTag = cx.store.need(&entry_name(&path.value())).await?;
     Ok(Data(DenyListResponse {
-        creation_time: tidy::rfc3339(entry.created_ms),
-        expiration_time: tidy::rfc3339(entry.expires_ms),
+        creation_time: expiration::rfc3339(entry.created_ms),
+        expiration_time: expiration::rfc3339(entry.expires_ms),
     }))
 }
 

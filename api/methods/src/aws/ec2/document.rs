@@ -8,7 +8,7 @@ use super::{
     certificates::{self, Verifier},
     pkcs7,
 };
-use crate::{aws::login::Login, require};
+use crate::{aws::login_request::Login, check::require};
 
 /// Of each field, in bytes. AWS's take under 2 KiB.
 const MAX_FIELD: usize = 16 << 10;

@@ -9,7 +9,8 @@ use crate::{
         iam,
         role::Role,
     },
-    require, texts,
+    check::require,
+    metadata::texts,
 };
 
 /// Of a response, in bytes. An instance can have hundreds of addresses.

@@ -13,13 +13,14 @@ use strongroom_kit::{
 
 pub(super) use self::instance::{InstanceRef, verify};
 use self::role_tag::RoleTag;
-use super::{Identity, login::Login, role::Role};
-use crate::{cloud, policies_as_text, require, texts};
+use super::{Identity, login_request::Login, role::Role};
+use crate::{check::require, cloud, metadata::texts, policies::policies_as_text};
 
 pub(super) mod access_list;
 pub(super) mod certificates;
 pub(super) mod deny_list;
 mod document;
+mod expiration;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod instance;

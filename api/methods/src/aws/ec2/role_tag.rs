@@ -15,7 +15,7 @@ use strongroom_kit::{
     settings::normalize_policies,
 };
 
-use crate::{aws::role::Role, cloud, require};
+use crate::{aws::role::Role, check::require, cloud};
 
 /// EC2's limit.
 const MAX_VALUE: usize = 255;

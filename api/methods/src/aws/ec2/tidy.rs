@@ -1,41 +1,17 @@
-//! Expiration of entries in the identity access list and the role tag deny list, and their removal.
+//! Removes expired entries from the identity access list and the role tag deny list.
 
 use std::time::Duration;
 
-use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Seconds, record, store::warning};
 
-use super::{access_list::KnownInstance, deny_list::DeniedTag};
-use crate::aws::role::Role;
+use super::{access_list::KnownInstance, deny_list::DeniedTag, expiration::Expiring};
 
 pub(in crate::aws) const INTERVAL: Duration = Duration::from_secs(3600);
 /// Entries that one transaction removes at most.
 const BATCH: usize = 256;
 const MANUAL_SAFETY_BUFFER: Seconds = Seconds(72 * 3600);
-
-/// An entry of one of the two lists.
-pub(in crate::aws) trait Expiring: Kept {
-    /// Default of periodic tidying, in seconds.
-    const SAFETY_BUFFER: u64;
-
-    fn expires_ms(&self) -> u64;
-}
-
-/// When every token that `role` issues or renews now has expired.
-pub(super) fn expiration_ms(cx: Cx<'_>, role: &Role) -> u64 {
-    let longest = cx.request.mount.max_lease_ttl.max(role.token_max_ttl.0);
-    cx.request
-        .now_ms
-        .saturating_add(longest.saturating_mul(1000))
-}
-
-pub(super) fn rfc3339(ms: u64) -> String {
-    let time = i64::try_from(ms).ok();
-    let time = time.and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    time.unwrap_or(Timestamp::MAX).to_string()
-}
 
 /// Settings of the hourly removal of a list's expired entries.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]

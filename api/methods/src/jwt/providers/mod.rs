@@ -14,7 +14,7 @@ use strongroom_kit::{
 };
 use url::Url;
 
-use super::{claims, config::Settings, role};
+use super::{claims, role, settings::Settings};
 
 mod azure;
 mod gsuite;

@@ -14,7 +14,7 @@ use self::fixture::{DSA, Fixture, IAM_ROLE, Key, PROFILE, RSA, assert_rejected, 
 use super::{certificates, fuzz};
 use crate::{
     cloud::tests::{mount, read, write},
-    texts,
+    metadata::texts,
 };
 
 mod fixture;

@@ -1,0 +1,42 @@
+//! Stores the roles of another server.
+
+use serde_json::{Map, Value};
+use strongroom_kit::{Cx, Failure, Fields, Secret};
+
+use super::{
+    ec2::role_tag,
+    role::{Role, change},
+};
+
+/// What an imported role has besides the fields of a request.
+pub struct ImportedRole {
+    /// Names entity aliases.
+    pub role_id: String,
+    /// The unique IDs of its principals; `None` if it binds by name.
+    pub principal_ids: Option<Vec<String>>,
+    /// Has signed its role tags.
+    pub tag_key: Secret,
+}
+
+/// Creates a role without resolving its principals.
+pub async fn import_role(
+    cx: Cx<'_>,
+    name: &str,
+    fields: &Fields,
+    imported: ImportedRole,
+) -> Result<(), Failure> {
+    crate::import::checked_name(&imported.role_id).map_err(|_| Failure::bad("invalid role_id"))?;
+    let mut by_name = Map::<String, Value>::clone(fields);
+    by_name.insert("resolve_aws_unique_ids".to_owned(), false.into());
+    let request = crate::import::change::<Role>(name, &Fields::from(by_name))?;
+    let name = request.name.clone();
+    Box::pin(change(cx, request)).await?;
+    let mut role: Role = cx.store.need(&name).await?;
+    role.role_id = imported.role_id;
+    role.resolve_aws_unique_ids = Some(imported.principal_ids.is_some());
+    role.bound_iam_principal_id = imported.principal_ids.unwrap_or_default();
+    if !role.role_tag.is_empty() {
+        role_tag::import_key(cx, &role, imported.tag_key)?;
+    }
+    cx.store.put(&name, &role)
+}

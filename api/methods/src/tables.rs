@@ -1,0 +1,36 @@
+//! The table of endpoints for each type of mount.
+
+use std::sync::LazyLock;
+
+use strongroom_kit::Endpoints;
+
+use crate::{approle, aws, azure, cert, gcp, github, jwt, kubernetes, ldap, userpass};
+
+
+
+static TABLES: LazyLock<[Endpoints; 11]> = LazyLock::new(|| {
+    [
+        approle::endpoints(),
+        aws::endpoints(),
+        azure::endpoints(),
+        cert::endpoints(),
+        gcp::endpoints(),
+        github::endpoints(),
+        jwt::endpoints("jwt", "Authenticates applications with a signed JWT"),
+        jwt::endpoints("oidc", "Authenticates users through an OIDC provider"),
+        kubernetes::endpoints(),
+        ldap::endpoints(),
+        userpass::endpoints(),
+    ]
+});
+
+/// What answers below a mount of type `kind`.
+#[must_use]
+pub fn table(kind: &str) -> Option<&'static Endpoints> {
+    TABLES.iter().find(|table| table.name == kind)
+}
+
+/// The types of mounts there are.
+pub fn kinds() -> impl Iterator<Item = &'static str> {
+    TABLES.iter().map(|table| table.name)
+}
