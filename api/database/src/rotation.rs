@@ -279,7 +279,7 @@ mod tests {
     use strongroom_kit::{Fields, testing::TestMount};
 
     use super::*;
-    use crate::TABLE;
+    use crate::table::TABLE;
 
     #[tokio::test]
     async fn records_of_a_newer_version_are_kept_and_stop_no_other_rotation() {

@@ -16,7 +16,7 @@ use strongroom_kit::{
 };
 
 use crate::{
-    TABLE,
+    table::TABLE,
     testing::{Database, PASSWORD},
 };
 
