@@ -2,18 +2,17 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use strongroom_kit::Endpoints;
 use strongroom_identity as identity;
+use strongroom_kit::Endpoints;
 
 use crate::{cubbyhole, kv_v1, kv_v2, rabbitmq, ssh, totp, transit};
-
 
 pub(crate) static KV_V1: LazyLock<Endpoints> = LazyLock::new(kv_v1::endpoints);
 pub(crate) static KV_V2: LazyLock<Endpoints> = LazyLock::new(kv_v2::endpoints);
 pub(crate) static CUBBYHOLE: LazyLock<Endpoints> = LazyLock::new(cubbyhole::endpoints);
 pub(crate) static RABBITMQ: LazyLock<Endpoints> = LazyLock::new(rabbitmq::endpoints);
-static SSH: LazyLock<Endpoints> = LazyLock::new(ssh::endpoints);
-static TOTP: LazyLock<Endpoints> = LazyLock::new(totp::endpoints);
+pub(crate) static SSH: LazyLock<Endpoints> = LazyLock::new(ssh::endpoints);
+pub(crate) static TOTP: LazyLock<Endpoints> = LazyLock::new(totp::endpoints);
 pub(crate) static TRANSIT: LazyLock<Endpoints> = LazyLock::new(transit::endpoints);
 static PKI: LazyLock<Endpoints> = LazyLock::new(strongroom_pki::endpoints);
 
