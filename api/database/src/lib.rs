@@ -46,6 +46,7 @@ mod schedule;
 mod server;
 mod statements;
 mod static_roles;
+mod table;
 pub mod testing;
 #[cfg(test)]
 mod tests;

@@ -2,10 +2,15 @@
 
 use std::{sync::LazyLock, time::Duration};
 
-use strongroom_kit::{Cx, Endpoints, Failure, Unsupported, Where, delete, exists, list, names, read, remove, write};
+use strongroom_kit::{
+    Cx, Endpoints, Failure, Unsupported, Where, delete, exists, list, names, read, remove, write,
+};
 
-use crate::{records::{connection::Connection, kind::Kind, role::Role, static_role::StaticRole}, connections, roles, rotation, static_roles};
-
+use crate::{
+    connections,
+    records::{connection::Connection, kind::Kind, role::Role, static_role::StaticRole},
+    roles, rotation, static_roles,
+};
 
 /// How often it is looked whether a password is to be changed.
 const ROUND: Duration = Duration::from_secs(5);

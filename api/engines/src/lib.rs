@@ -15,8 +15,13 @@
 mod cubbyhole;
 mod kv_v1;
 mod kv_v2;
+mod names;
 mod rabbitmq;
+#[cfg(test)]
+mod recorded;
+mod snapshots;
 mod ssh;
+mod tables;
 mod totp;
 mod transit;
 
@@ -35,6 +40,3 @@ pub mod import {
         transit::transit_wrapping_key,
     };
 }
-
-#[cfg(test)]
-mod recorded;

@@ -2,7 +2,6 @@
 
 use strongroom_kit::{Failure, table::is_name};
 
-
 /// For names in paths that may hold an `@` too: Vault's "generic name with at".
 pub(crate) fn check_name_with_at(name: &str) -> Result<(), Failure> {
     if is_name(&name.replace('@', "-")) {

@@ -46,6 +46,7 @@ pub mod standing;
 #[cfg(test)]
 mod subgroup_tests;
 mod subgroups;
+mod table;
 #[cfg(test)]
 mod tests;
 pub mod time;

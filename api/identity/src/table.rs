@@ -4,8 +4,10 @@ use std::sync::LazyLock;
 
 use strongroom_kit::{Endpoint, Endpoints, Unsupported, delete, list, read, write};
 
-use crate::{records::{Entity, Group}, aliases, entities, group_aliases, groups, lookup, merge, mfa, oidc};
-
+use crate::{
+    aliases, entities, group_aliases, groups, lookup, merge, mfa, oidc,
+    records::{Entity, Group},
+};
 
 /// The result of [`endpoints`].
 pub static TABLE: LazyLock<Endpoints> = LazyLock::new(endpoints);

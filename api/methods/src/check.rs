@@ -2,8 +2,6 @@
 
 use strongroom_kit::Failure;
 
-
-
 /// A 400 that says `otherwise`, unless it holds.
 pub(crate) fn require(holds: bool, otherwise: &str) -> Result<(), Failure> {
     if holds {

@@ -18,6 +18,7 @@ mod approle;
 mod aws;
 mod azure;
 mod cert;
+mod check;
 mod cloud;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -28,9 +29,12 @@ mod jose;
 mod jwt;
 mod kubernetes;
 mod ldap;
+mod metadata;
 mod named;
+mod policies;
 mod response;
 mod strict;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod userpass;

@@ -2,8 +2,6 @@
 
 use strongroom_kit::fields::Texts;
 
-
-
 /// Metadata of these names and values.
 pub(crate) fn texts<const N: usize>(pairs: [(&str, &str); N]) -> Texts {
     pairs

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use strongroom_kit::case::Case as _;
 
-
 /// The same text for the same policies. Tokens keep it, and every version compares it at renewal.
 pub(crate) fn policies_as_text(policies: &[String]) -> String {
     let names = policies.iter().map(|name| name.trim().legacy_case());

@@ -6,8 +6,6 @@ use strongroom_kit::Endpoints;
 
 use crate::{approle, aws, azure, cert, gcp, github, jwt, kubernetes, ldap, userpass};
 
-
-
 static TABLES: LazyLock<[Endpoints; 11]> = LazyLock::new(|| {
     [
         approle::endpoints(),

@@ -1,7 +1,6 @@
 //! `config/auto-tidy`, and the leader's periodic tidy.
 
 use std::{
-    hash::{Hash as _, Hasher as _},
     sync::OnceLock,
     time::{Duration, Instant},
 };

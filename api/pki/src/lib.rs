@@ -73,6 +73,7 @@ mod revocation;
 mod revoked;
 mod role;
 mod settings;
+mod table;
 mod template;
 #[cfg(test)]
 mod tests;

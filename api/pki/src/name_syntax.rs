@@ -67,7 +67,7 @@ fn is_label(label: &str) -> bool {
 }
 
 /// `*`, or a label that it is a part of.
-fn is_wildcard_label(label: &str) -> bool {
+pub(crate) fn is_wildcard_label(label: &str) -> bool {
     match label.split_once('*') {
         Some(("", "")) => true,
         // With a letter in its place it is a label.

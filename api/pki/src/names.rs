@@ -5,7 +5,7 @@ use strongroom_kit::{Failure, glob};
 
 use crate::{
     asn1::{self, AltNames},
-    name_syntax::is_host,
+    name_syntax::{is_host, is_wildcard_label},
     role::Role,
 };
 

@@ -1,9 +1,19 @@
 //! The table of endpoints.
 
-use strongroom_kit::{Endpoint, Endpoints, Unsupported, Where, delete, list, patch, read, remove, show_or_default, write};
+use strongroom_kit::{
+    Endpoint, Endpoints, Unsupported, Where, delete, list, patch, read, remove, show_or_default,
+    write,
+};
 
-use crate::{tidy_settings::Auto, auto_tidy, settings::{Cluster, CrlSettings, Urls}, config, crl::{CrlResponse, self}, role::{Role, self}, acme, ca, certs, crl_signing, issue, issuer_keys, issuers, ocsp, revocation, tidy};
-
+use crate::{
+    acme, auto_tidy, ca, certs, config,
+    crl::{self, CrlResponse},
+    crl_signing, issue, issuer_keys, issuers, ocsp, revocation,
+    role::{self, Role},
+    settings::{Cluster, CrlSettings, Urls},
+    tidy,
+    tidy_settings::Auto,
+};
 
 /// The table.
 #[must_use]

@@ -698,7 +698,7 @@ fn serial_number_source_json_ignores_the_csrs() {
     let response = write(&mount, "roles/r", role("json-csr"));
     assert_eq!(response["serial_number_source"], "json-csr");
     let stored = block_on(mount.within(&Fields::default(), async |cx| {
-        cx.store.need::<crate::Role>("r").await
+        cx.store.need::<crate::role::Role>("r").await
     }));
     assert_eq!(stored.unwrap().serial_number_source, "");
 }

@@ -2,8 +2,9 @@
 
 use strongroom_kit::{Failure, Seconds, Secret, Transaction, table::is_name};
 
+pub use super::jwk::Jwk;
 use super::{
-    jwk::{self, Jwk},
+    jwk,
     named_key::NamedKey,
     records::{ById, Client, Scope},
     roles::Role,

@@ -15,6 +15,9 @@ use zeroize::Zeroizing;
 use super::signing::{Algorithm, PrivateKey, PublicKey, Scheme};
 use crate::import::check_id;
 
+/// The members of a JSON Web Key (RFC 7517), with `kid` and `alg`.
+pub type Jwk = BTreeMap<String, Secret>;
+
 /// The members that may be published.
 const PUBLIC_MEMBERS: [&str; 9] = ["alg", "crv", "e", "kid", "kty", "n", "use", "x", "y"];
 
@@ -121,6 +124,3 @@ pub(super) fn private(jwk: &Jwk) -> Result<PrivateKey, Failure> {
         key: BASE64_URL_SAFE_NO_PAD.encode(pkcs8.as_slice()).into(),
     })
 }
-
-/// The members of a JSON Web Key (RFC 7517), with `kid` and `alg`.
-pub type Jwk = BTreeMap<String, Secret>;
