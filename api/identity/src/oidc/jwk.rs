@@ -12,11 +12,11 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use strongroom_kit::{Failure, Secret};
 use zeroize::Zeroizing;
 
-use super::{
-    import::Jwk,
-    signing::{Algorithm, PrivateKey, PublicKey, Scheme},
-};
+use super::signing::{Algorithm, PrivateKey, PublicKey, Scheme};
 use crate::import::check_id;
+
+/// The members of a JSON Web Key (RFC 7517), with `kid` and `alg`.
+pub type Jwk = BTreeMap<String, Secret>;
 
 /// The members that may be published.
 const PUBLIC_MEMBERS: [&str; 9] = ["alg", "crv", "e", "kid", "kty", "n", "use", "x", "y"];
