@@ -109,6 +109,10 @@ pub(crate) trait Accept: Send + Sync {
     fn next_client(&self) -> impl Future<Output = io::Result<(Self::Stream, IpAddr)>> + Send;
 }
 
+/// Bytes that the kernel queues for a client beyond its receive window. Without a limit, a socket becomes writable only after
+/// megabytes have drained, and a client that reads slowly looks like one that reads nothing.
+const MAX_UNSENT: u32 = 128 << 10;
+
 impl Accept for TcpListener {
     type Stream = TcpStream;
 
@@ -116,6 +120,9 @@ impl Accept for TcpListener {
         let (stream, from) = self.accept().await?;
         if let Err(error) = stream.set_nodelay(true) {
             tracing::debug!(%error, "TCP_NODELAY could not be set");
+        }
+        if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(MAX_UNSENT) {
+            tracing::debug!(%error, "TCP_NOTSENT_LOWAT could not be set");
         }
         Ok((stream, from.ip()))
     }
@@ -349,5 +356,20 @@ mod tests {
         let long = Duration::from_secs(3600);
         assert!(first_bytes(server, long, &stop).await.is_none());
         drop(silent);
+    }
+
+    #[tokio::test]
+    async fn a_slow_client_does_not_hide_behind_the_send_buffer() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let (stream, _) = listener.next_client().await.unwrap();
+        let mut queued = 0;
+        stream.writable().await.unwrap();
+        while let Ok(written) = stream.try_write(&[0; 16 << 10]) {
+            queued += written;
+        }
+        assert!((1..1 << 20).contains(&queued), "{queued}");
     }
 }

@@ -335,13 +335,22 @@ impl Inventory {
                 files.filter(|file| file.keys.iter().any(|key| key.is_same_key(&entry.name)));
             let mut paths: Vec<_> = needing.map(|file| file.path.as_str()).collect();
             let count = paths.len();
+            let is_replaced = |path: &&str| {
+                let folder = std::path::Path::new(path).parent();
+                folder.is_some_and(|folder| folder.ends_with(crate::backup::retained::REPLACED))
+            };
+            let advice = if paths.iter().any(is_replaced) {
+                "; a snapshot in replaced/ may be the only copy of writes that DR replication never sent, so recover those first"
+            } else {
+                ""
+            };
             if count > NAMED_SNAPSHOTS {
                 paths.truncate(NAMED_SNAPSHOTS);
                 paths.push("…");
             }
             if count > 0 {
                 let why = format!(
-                    "{count} scheduled snapshot(s) on {node} need it: {}; only the leader prunes, so delete them if you no longer need them",
+                    "{count} snapshot(s) on {node} need it: {}; only the leader prunes scheduled ones, so delete them if you no longer need them{advice}",
                     paths.join(", ")
                 );
                 entry.keep(ReasonCode::Snapshot, why);
