@@ -96,7 +96,7 @@ impl Run for Save {
 
 /// The file to write: aside until it is whole, if it is a file at all.
 pub struct Target {
-    pub(crate) file: File,
+    pub file: File,
     aside: Option<PathBuf>,
     path: PathBuf,
 }
