@@ -105,6 +105,23 @@ const CASES: &[(&str, &str, bool)] = &[
     ("sys/* all; sys/storage/raft/snapshot deny",          "POST sys/storage/raft/backup/config", false),
     ("sys/* all; sys/storage/raft/snapshot-auto/* deny",   "GET sys/storage/raft/backup/config", false),
     ("sys/* all; sys/mounts deny",                         "GET sys/sealwrap/report",            false),
+    ("sys/* all; sys/storage/* deny",                       "POST sys/replication/dr/primary/enable", false),
+    ("sys/* all; sys/storage/* deny",                       "POST sys/replication/dr/primary/secondary-token", false),
+    ("sys/* all; sys/storage/* deny",                       "POST sys/replication/dr/primary/disable", false),
+    ("sys/* all; sys/storage/* deny",                       "POST sys/replication/dr/primary/revoke-secondary", false),
+    ("sys/* all; sys/storage/* deny",                       "POST sys/replication/dr/secondary/generate-public-key", false),
+    ("sys/* all; sys/storage/* deny",                       "POST sys/replication/dr/secondary/enable", false),
+    ("sys/* all; sys/storage/* deny",                       "POST sys/replication/dr/secondary/update-primary", false),
+    ("sys/* all; sys/storage/* deny",                       "POST sys/replication/dr/secondary/promote", false),
+    ("sys/* all; sys/storage/* deny",                       "POST sys/replication/dr/secondary/disable", false),
+    ("sys/* all; sys/storage/raft/snapshot-force deny",     "POST sys/replication/dr/secondary/enable", false),
+    ("sys/* all; sys/seal deny",                            "POST sys/replication/dr/primary/demote", false),
+    ("sys/re* all",                                         "POST sys/replication/dr/primary/secondary-token", false),
+    ("sys/* all",                                           "POST sys/replication/dr/primary/secondary-token", true),
+    ("sys/replication/* all; sys/storage/* deny",           "POST sys/replication/dr/primary/secondary-token", true),
+    ("sys/replication/dr/secondary/* update",               "POST sys/replication/dr/secondary/promote", true),
+    ("sys/* all; sys/storage/raft/snapshot deny",           "POST sys/storage/raft/snapshot-auto/config/a", false),
+    ("sys/storage/raft/snapshot-auto/* all",                "POST sys/storage/raft/snapshot-auto/config/a", true),
 ];
 
 #[tokio::test]

@@ -272,7 +272,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         listing("storage/raft/snapshot-auto/config",         list,   "Lists the automated snapshot schedules").sudo(),
         reading("storage/raft/snapshot-auto/config/{name}", read,   "Reads an automated snapshot schedule").sudo(),
-        writing("storage/raft/snapshot-auto/config/{name}", write,  "Creates or replaces an automated snapshot schedule").runs(Where::Leader).sudo(),
+        writing("storage/raft/snapshot-auto/config/{name}", write,  "Creates or replaces an automated snapshot schedule").runs(Where::Leader).sudo()
+            .guarded_like("storage/raft/snapshot-", &[(strongroom_kit::Operation::Read, "storage/raft/snapshot")]),
         removal("storage/raft/snapshot-auto/config/{name}", delete, "Deletes an automated snapshot schedule").runs(Where::Leader).sudo(),
         reading("storage/raft/snapshot-auto/status/{name}", status, "Returns the result of a schedule's last snapshot and the time of its next one"),
     ]

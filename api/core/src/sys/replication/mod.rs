@@ -7,10 +7,22 @@ mod primary;
 mod secondary;
 mod status;
 
-use strongroom_kit::{Answer, Any, Endpoint, Failure, read, write};
+use strongroom_kit::{Answer, Any, Endpoint, Failure, Operation, read, write};
 
 use super::{At, Sys};
 use crate::ports::replication::DrReplication;
+
+// Vault Community has no replication, so its policies have no exceptions for it. These are its operations with the same effects.
+
+/// The start that `replication` has in common with `rekey`, `remount` and others.
+const SHARED: &str = "re";
+const COPIES_DATA: &[(Operation, &str)] = &[(Operation::Read, "storage/raft/snapshot")];
+const REPLACES_DATA: &[(Operation, &str)] = &[
+    (Operation::Write, "storage/raft/snapshot"),
+    (Operation::Write, "storage/raft/snapshot-force"),
+];
+const REMOVES_REPLICA: &[(Operation, &str)] = &[(Operation::Write, "storage/raft/remove-peer")];
+const STOPS_SERVING: &[(Operation, &str)] = &[(Operation::Write, "seal")];
 
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {

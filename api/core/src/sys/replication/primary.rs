@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Answer, Endpoint, Failure, Seconds, Secret, Where, encoding, write};
 
-use super::{changed, dr};
+use super::{COPIES_DATA, REMOVES_REPLICA, SHARED, STOPS_SERVING, changed, dr};
 use crate::{
     message::response::Wrapped,
     ports::replication::SecondaryTokenRequest,
@@ -22,11 +22,16 @@ const ONLY_REMOTE_AUDIT: &str = "every audit device is a network socket: a secon
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     let all = [
-        write("replication/dr/primary/enable",           enable,          "Makes the cluster a DR primary"),
-        write("replication/dr/primary/disable",          disable,         "Ends DR replication on a primary, and forgets its secondaries"),
-        write("replication/dr/primary/demote",           demote,          "Makes a DR primary a secondary, which stops serving clients at once"),
-        write("replication/dr/primary/secondary-token",  secondary_token, "Issues a single-use activation token, which grants a secondary a copy of all data").gives::<TokenResponse>(),
-        write("replication/dr/primary/revoke-secondary", revoke,          "Disconnects a secondary, and invalidates its credentials or its activation token"),
+        write("replication/dr/primary/enable",           enable,          "Makes the cluster a DR primary")
+            .guarded_like(SHARED, COPIES_DATA),
+        write("replication/dr/primary/disable",          disable,         "Ends DR replication on a primary, and forgets its secondaries")
+            .guarded_like(SHARED, REMOVES_REPLICA),
+        write("replication/dr/primary/demote",           demote,          "Makes a DR primary a secondary, which stops serving clients at once")
+            .guarded_like(SHARED, STOPS_SERVING),
+        write("replication/dr/primary/secondary-token",  secondary_token, "Issues a single-use activation token, which grants a secondary a copy of all data").gives::<TokenResponse>()
+            .guarded_like(SHARED, COPIES_DATA),
+        write("replication/dr/primary/revoke-secondary", revoke,          "Disconnects a secondary, and invalidates its credentials or its activation token")
+            .guarded_like(SHARED, REMOVES_REPLICA),
     ];
     all.into_iter().map(|endpoint| endpoint.runs(Where::Leader).sudo().once()).collect()
 }

@@ -8,7 +8,7 @@ use strongroom_kit::{
     Answer, Data, Endpoint, Failure, Secret, Unsupported, Where, encoding, write,
 };
 
-use super::{changed, dr};
+use super::{REMOVES_REPLICA, REPLACES_DATA, SHARED, changed, dr};
 use crate::sys::{At, Sys};
 
 const NO_API: &str = "the secondary connects only to the cluster port of the primary, with the CA in the activation token";
@@ -21,11 +21,16 @@ const API_FIELDS: &[Unsupported] = &[
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     let all = [
-        write("replication/dr/secondary/generate-public-key",    public_key,     "Generates the key pair for this cluster's next activation, and returns the public key").sudo(),
-        write("replication/dr/secondary/enable",                 enable,         "Makes the cluster a DR secondary, which replaces all its data with the primary's").sudo().unsupported(API_FIELDS),
-        write("replication/dr/secondary/promote",                promote,        "Makes a DR secondary the primary"),
-        write("replication/dr/secondary/update-primary",         update_primary, "Gives a DR secondary another primary, or other addresses of its primary").unsupported(API_FIELDS),
-        write("replication/dr/secondary/disable",                disable,        "Ends DR replication on a secondary, which then serves the data that it has"),
+        write("replication/dr/secondary/generate-public-key",    public_key,     "Generates the key pair for this cluster's next activation, and returns the public key").sudo()
+            .guarded_like(SHARED, REPLACES_DATA),
+        write("replication/dr/secondary/enable",                 enable,         "Makes the cluster a DR secondary, which replaces all its data with the primary's").sudo().unsupported(API_FIELDS)
+            .guarded_like(SHARED, REPLACES_DATA),
+        write("replication/dr/secondary/promote",                promote,        "Makes a DR secondary the primary")
+            .guarded_like(SHARED, REPLACES_DATA),
+        write("replication/dr/secondary/update-primary",         update_primary, "Gives a DR secondary another primary, or other addresses of its primary").unsupported(API_FIELDS)
+            .guarded_like(SHARED, REPLACES_DATA),
+        write("replication/dr/secondary/disable",                disable,        "Ends DR replication on a secondary, which then serves the data that it has")
+            .guarded_like(SHARED, REMOVES_REPLICA),
         write("replication/dr/secondary/operation-token/delete", delete_token,   "Invalidates the DR operation token that authorizes this request"),
     ];
     all.into_iter().map(|endpoint| endpoint.runs(Where::Leader).once()).collect()
