@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - The fields' form holds no value of the stored secret: what is left empty stays as it is. The JSON form shows them all, as it says.
-//! - Who saves says which version they have seen. If another one was written meanwhile, nothing is, and what was typed is shown again.
+//! - Who saves says which version they have seen, by number and creation time. If another one was written meanwhile, nothing is, and what was typed is shown again.
 //!   Without versions, the form carries a baseline instead: of each key, or of the whole JSON.
 
 use maud::{Markup, html};
@@ -154,9 +154,11 @@ fn area(name: &str, value: &str, placeholder: &str, label: &str) -> Markup {
 /// `?edit=fields` or `?edit=json`.
 pub(super) async fn secret(user: &User, place: &Place<'_>, form: &str) -> Outcome {
     let query = Pairs::of_query(&user.uri);
-    let cas = read::current(user, place)
+    let current = read::current(user, place)
         .await
         .map_err(|said| user.refused(&said))?;
+    let (cas, created) = current.unzip();
+    let created = created.unwrap_or_default();
     let may = May::of(user, place).await;
     // There may be nothing yet, or nothing any more.
     let values = async |version| match read::values(user, place, version).await {
@@ -171,8 +173,10 @@ pub(super) async fn secret(user: &User, place: &Place<'_>, form: &str) -> Outcom
             Map::new()
         };
         let text = format!("{:#}", Value::Object(values));
-        let loaded =
-            html! { @if !place.store.has_versions { (baseline::record(user, [(WHOLE, &text)])) } };
+        let loaded = html! {
+            (read::created_input(&created))
+            @if !place.store.has_versions { (baseline::record(user, [(WHOLE, &text)])) }
+        };
         return json(user, place, &text, cas, &loaded, None).await;
     }
     let (names, stored) = match read::names(user, place, 0).await {
@@ -184,6 +188,7 @@ pub(super) async fn secret(user: &User, place: &Place<'_>, form: &str) -> Outcom
         None => (Vec::new(), Map::new()),
     };
     let loaded = html! {
+        (read::created_input(&created))
         @if !place.store.has_versions { (baseline::record(user, stored.iter().map(|(name, value)| (name.as_str(), value.to_string())))) }
     };
     let known = names.into_iter().map(|name| (name, String::new(), false));

@@ -197,6 +197,51 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn forms_carry_the_creation_time_of_their_version() {
+        for query in [
+            "",
+            "?edit=fields",
+            "?edit=json",
+            "?ask=destroy&version=3",
+            "?ask=remove&version=3",
+        ] {
+            let address = format!("/ui/secrets/secret/a{query}");
+            let (_, page, _) = visit(api(), "GET", &address, "").await;
+            assert!(
+                page.contains(r#"name="created" value="2026-12-17T18:40:05Z""#),
+                "{query}"
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn a_form_does_not_change_a_secret_that_was_created_again() {
+        for (form, method, path) in [
+            (
+                "do=fields&cas=3&name=new&text=x",
+                Method::Patch,
+                "secret/data/a",
+            ),
+            ("do=json&cas=3&json=%7B%7D", Method::Post, "secret/data/a"),
+            ("do=delete&version=3", Method::Delete, "secret/data/a"),
+            ("do=undelete&version=3", Method::Post, "secret/undelete/a"),
+            ("do=destroy&version=3", Method::Post, "secret/destroy/a"),
+            ("do=remove&version=3", Method::Delete, "secret/metadata/a"),
+        ] {
+            for (created, is_sent) in [
+                ("2026-12-17T18:40:05Z", true),
+                ("2026-12-01T00:00:00Z", false),
+            ] {
+                let form = format!("{form}&created={created}");
+                let (_, _, api) = visit(api(), "POST", "/ui/secrets/secret/a", &form).await;
+                let asked = api.asked.lock().unwrap();
+                let was_sent = asked.iter().any(|it| it.0 == method && it.1 == path);
+                assert_eq!(was_sent, is_sent, "{form}");
+            }
+        }
+    }
+
+    #[tokio::test]
     async fn who_is_not_known_is_asked_to_log_in() {
         // The API says 403 to everything.
         let (response, _, _) = visit(Canned::default(), "GET", "/ui/secrets/secret/a", "").await;

@@ -86,10 +86,33 @@ impl Known {
             .iter()
             .find(|version| version.number == number)
     }
+
+    /// A version's `created_time`; empty if it is not known.
+    pub(super) fn created(&self, number: u64) -> &str {
+        self.version(number)
+            .map_or("", |version| version.written.as_str())
+    }
 }
 
-/// The version that a write has to name: by the metadata, or else by the secret itself. `None`: the user may read neither.
-pub(super) async fn current(user: &User, place: &Place<'_>) -> Result<Option<u64>, Said> {
+/// The field in which a form or a link has the `created_time` of its version. Numbers start again when a secret's metadata is deleted.
+pub(super) const CREATED: &str = "created";
+
+/// The hidden input for [`CREATED`], if the time is known.
+pub(super) fn created_input(created: &str) -> Markup {
+    html! { @if !created.is_empty() { input type="hidden" name=(CREATED) value=(created); } }
+}
+
+/// A version's `created_time` in a response from `metadata/` or, for the version that was read, `data/`. Empty if there is none.
+pub(super) fn created_time(said: &Said, version: u64) -> &str {
+    let listed = format!("/data/versions/{version}/created_time");
+    let time = said.body.pointer(&listed);
+    let time = time.or_else(|| said.body.pointer("/data/metadata/created_time"));
+    time.and_then(Value::as_str).unwrap_or_default()
+}
+
+/// The version that a write has to name, and its `created_time`: by the metadata, or else by the secret itself. `None`: the user may read
+/// neither.
+pub(super) async fn current(user: &User, place: &Place<'_>) -> Result<Option<(u64, String)>, Said> {
     if !place.store.has_versions {
         return Ok(None);
     }
@@ -100,11 +123,9 @@ pub(super) async fn current(user: &User, place: &Place<'_>) -> Result<Option<u64
         let said = user.get(&place.api(part)).await;
         match said.status {
             200 | 404 => {
-                return Ok(said
-                    .body
-                    .pointer(pointer)
-                    .and_then(Value::as_u64)
-                    .or(Some(0)));
+                let version = said.body.pointer(pointer).and_then(Value::as_u64);
+                let version = version.unwrap_or_default();
+                return Ok(Some((version, created_time(&said, version).to_owned())));
             }
             403 => {}
             _ => return Err(said),
@@ -241,7 +262,7 @@ pub(super) async fn secret(user: &User, place: &Place<'_>, query: &Pairs) -> Out
                         (None, false) => (unread(place, &may, asked)),
                         (Some(names), false) => (plates(user, place, names, values.as_ref(), &shown, asked, may.read)),
                     }
-                    (actions(place, &may, number, known.current, is_gone))
+                    (actions(place, &may, number, &known, is_gone))
                 }
             }
             div {
@@ -332,26 +353,39 @@ fn gone(place: &Place<'_>, version: Option<&Version>, may: &May) -> Markup {
         @if version.destroyed { p { "This version was permanently destroyed." } }
         @else {
             p { "This version is deleted. Its data is still stored and can be undeleted." }
-            @if may.restore { div.after { (button(place, "undelete", version.number, "Undelete", "button main")) } }
+            @if may.restore { div.after { (button(place, "undelete", version.number, &version.written, "Undelete", "button main")) } }
         }
     }
 }
 
 /// A button that does one thing to one version.
-fn button(place: &Place<'_>, what: &str, version: u64, label: &str, class: &str) -> Markup {
+fn button(
+    place: &Place<'_>,
+    what: &str,
+    version: u64,
+    created: &str,
+    label: &str,
+    class: &str,
+) -> Markup {
     html! {
         form method="post" action=(place.address()) {
             input type="hidden" name="version" value=(version);
+            (created_input(created))
             button class=(class) name="do" value=(what) { (label) span.unseen { " version " (version) } }
         }
     }
 }
 
-fn actions(place: &Place<'_>, may: &May, number: u64, current: u64, is_gone: bool) -> Markup {
+fn actions(place: &Place<'_>, may: &May, number: u64, known: &Known, is_gone: bool) -> Markup {
+    let created = known.created(number);
     let ask = |what: &str| {
         with_query(
             &place.address(),
-            &[("ask", what), ("version", &number.to_string())],
+            &[
+                ("ask", what),
+                ("version", &number.to_string()),
+                (CREATED, created),
+            ],
         )
     };
     let edits = if may.read || may.patch {
@@ -359,13 +393,13 @@ fn actions(place: &Place<'_>, may: &May, number: u64, current: u64, is_gone: boo
     } else {
         "json"
     };
-    let is_newest = number == current;
+    let is_newest = number == known.current;
     html! {
         div.actions {
             @if (may.write || may.patch) && is_newest { a.button.main href=(with_query(&place.address(), &[("edit", edits)])) { "Edit" } }
             @if may.write && may.read && !is_newest && !is_gone { a.button href=(with_query(&place.address(), &[("edit", "json"), ("version", &number.to_string())])) { "Roll back to this version" } }
             @if may.read && !is_gone { a.button href=(ask("share")) { "Share with one-time link" } }
-            @if may.delete && place.store.has_versions && is_newest && !is_gone { (button(place, "delete", number, "Delete", "button")) }
+            @if may.delete && place.store.has_versions && is_newest && !is_gone { (button(place, "delete", number, created, "Delete", "button")) }
             @if may.remove { a.button.danger href=(ask("remove")) { @if place.store.has_versions { "Destroy all versions" } @else { "Delete" } } }
         }
     }
@@ -391,14 +425,14 @@ fn versions(place: &Place<'_>, known: &Known, shown: u64, may: &May) -> Markup {
                             td.num {
                                 @if version.destroyed {}
                                 @else if version.number == shown { "shown" }
-                                @else if version.deleted { @if may.restore { (button(place, "undelete", version.number, "Undelete", "button slim")) } }
+                                @else if version.deleted { @if may.restore { (button(place, "undelete", version.number, &version.written, "Undelete", "button slim")) } }
                                 @else if may.read { a href=(link(&[("compare", &number), ("version", &shown.to_string())])) { "Compare" span.unseen { " version " (number) } } }
                             }
                         }
                     }
                 }
             }
-            @if may.destroy { p.after { a href=(link(&[("ask", "destroy"), ("version", &shown.to_string())])) { "Destroy version " (shown) } } }
+            @if may.destroy { p.after { a href=(link(&[("ask", "destroy"), ("version", &shown.to_string()), (CREATED, known.created(shown))])) { "Destroy version " (shown) } } }
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     request::{
         baseline::{self, Baseline, Edit, Refusal},
         existence::{self, Existence},
-        outcome::Outcome,
+        outcome::{Outcome, Stop},
         pairs::Pairs,
         user::User,
     },
@@ -34,11 +34,19 @@ pub(super) async fn change(
     form: &Pairs,
 ) -> Outcome {
     let version = form.get("version").parse::<u64>().unwrap_or_default();
-    let (said, done) = match form.get("do") {
+    let (action, created) = (form.get("do"), form.get(read::CREATED));
+    if matches!(
+        action,
+        "share" | "delete" | "undelete" | "destroy" | "remove"
+    ) {
+        require_same_version(user, place, version, created).await?;
+    }
+    let (said, done) = match action {
         "create" => return create(user, place, form).await,
         "more-new" => return edit::new(user, place, &more(form), None).await,
         "more" => {
-            return edit::fields(user, place, &more(form), &baseline::carry(form), None).await;
+            let hidden = html! { (read::created_input(created)) (baseline::carry(form)) };
+            return edit::fields(user, place, &more(form), &hidden, None).await;
         }
         "fields" => return fields(user, place, form).await,
         "json" => return json(user, place, form).await,
@@ -71,6 +79,27 @@ pub(super) async fn change(
     Ok(place.back(done))
 }
 
+/// Fails if `version` is no longer the one from `created`. A page has that time only if its user may read the metadata.
+async fn require_same_version(
+    user: &User,
+    place: &Place<'_>,
+    version: u64,
+    created: &str,
+) -> Result<(), Stop> {
+    if created.is_empty() {
+        return Ok(());
+    }
+    let said = user.get(&place.api("metadata")).await;
+    if !matches!(said.status, 200 | 404) {
+        return Err(user.refused(&said));
+    }
+    if read::created_time(&said, version) == created {
+        return Ok(());
+    }
+    let why = "The version on the page no longer exists: the secret may have been deleted and created again. Nothing was changed.";
+    Err(user.refused(&Said::refused(409, why)))
+}
+
 /// Deletes the version that was shown (0: the page did not know), not one that was written since.
 async fn delete(user: &User, place: &Place<'_>, shown: u64) -> Said {
     let newest = match shown {
@@ -79,7 +108,7 @@ async fn delete(user: &User, place: &Place<'_>, shown: u64) -> Said {
         _ => read::current(user, place).await,
     };
     match newest {
-        Ok(Some(newest)) if newest != shown => Said::refused(
+        Ok(Some((newest, _))) if newest != shown => Said::refused(
             409,
             "A newer version was written after the page was loaded. Nothing was deleted.",
         ),
@@ -158,19 +187,26 @@ async fn conflict(user: &User, place: &Place<'_>) -> Option<String> {
 
 async fn fields(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
     let mut draft = Draft::of(form);
+    let mut seen = Seen::of(form);
     let changes = draft.changes();
     let saved = if changes.is_empty() {
         Err("There are no changes to save.".to_owned().into())
     } else if place.store.has_versions {
-        let said = merge(user, place, changes, draft.cas).await;
-        outcome(user, place, &said, &mut draft.cas).await
+        match seen.check(user, place).await {
+            Ok(()) => {
+                let said = merge(user, place, changes, seen.cas).await;
+                outcome(user, place, &said, &mut seen).await
+            }
+            Err(why) => Err(why.into()),
+        }
     } else {
         merge_unversioned(user, place, changes, form).await
     };
     let Err(Refusal { why, details }) = saved else {
         return Ok(place.back("saved"));
     };
-    let baseline = html! { (baseline::carry(form)) (details) };
+    draft.cas = seen.cas;
+    let baseline = html! { (read::created_input(&seen.created)) (baseline::carry(form)) (details) };
     edit::fields(user, place, &draft, &baseline, Some(&why)).await
 }
 
@@ -216,7 +252,7 @@ async fn merge_unversioned(
     let edits: Vec<_> = edits.collect();
     Baseline::of(user, form).check(user, &edits)?;
     let said = put(user, place, changed(values, changes), None).await;
-    outcome(user, place, &said, &mut None).await
+    outcome(user, place, &said, &mut Seen::default()).await
 }
 
 /// Changes some fields, and never loses the others.
@@ -241,12 +277,55 @@ async fn merge(
     }
 }
 
-/// The result of a write. If another version was written first, `cas` becomes that version, for the next attempt.
+/// The version that a form was loaded with.
+#[derive(Default)]
+struct Seen {
+    cas: Option<u64>,
+    /// Its `created_time`; empty if that is not known.
+    created: String,
+}
+
+impl Seen {
+    fn of(form: &Pairs) -> Self {
+        Self {
+            cas: form.get("cas").parse().ok(),
+            created: form.get(read::CREATED).to_owned(),
+        }
+    }
+
+    /// Fails if the current version is another one. Check-and-set misses that if the secret was deleted and has reached the same number.
+    async fn check(&mut self, user: &User, place: &Place<'_>) -> Result<(), String> {
+        if self.created.is_empty() {
+            return Ok(());
+        }
+        match read::current(user, place).await {
+            Ok(Some((now, created))) if created != self.created => Err(self.advance(now, created)),
+            Ok(_) => Ok(()),
+            Err(said) => Err(said.why()),
+        }
+    }
+
+    /// Takes the current version for the next attempt, and returns the message about the conflict.
+    fn advance(&mut self, now: u64, created: String) -> String {
+        let what = if now == 0 {
+            "The secret was deleted while you were editing.".to_owned()
+        } else if self.cas.is_some_and(|cas| now <= cas) {
+            "The secret was deleted and created again while you were editing. Review it in another tab.".to_owned()
+        } else {
+            format!("Version {now} was written while you were editing. Review it in another tab.")
+        };
+        self.cas = Some(now);
+        self.created = created;
+        format!("{what} Your input is kept below; saving again creates a newer version.")
+    }
+}
+
+/// The result of a write. If another version was written first, `seen` becomes that version, for the next attempt.
 async fn outcome(
     user: &User,
     place: &Place<'_>,
     said: &Said,
-    cas: &mut Option<u64>,
+    seen: &mut Seen,
 ) -> Result<(), Refusal> {
     if said.is_ok() {
         return Ok(());
@@ -255,14 +334,10 @@ async fn outcome(
     if !why.contains(OVERTAKEN) {
         return Err(why.into());
     }
-    let Ok(Some(now)) = read::current(user, place).await else {
+    let Ok(Some((now, created))) = read::current(user, place).await else {
         return Err(why.into());
     };
-    *cas = Some(now);
-    let why = format!(
-        "Version {now} was written while you were editing. Review it in another tab. Your input is kept below; saving again creates a newer version."
-    );
-    Err(why.into())
+    Err(seen.advance(now, created).into())
 }
 
 /// Parses a secret's data. The error does not repeat any of it.
@@ -279,12 +354,20 @@ fn object(text: &str) -> Result<Map<String, Value>, String> {
 }
 
 async fn json(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
-    let mut cas = form.get("cas").parse().ok();
-    let Err(Refusal { why, details }) = replace(user, place, form, &mut cas).await else {
+    let mut seen = Seen::of(form);
+    let Err(Refusal { why, details }) = replace(user, place, form, &mut seen).await else {
         return Ok(place.back("saved"));
     };
-    let baseline = html! { (baseline::carry(form)) (details) };
-    edit::json(user, place, form.get("json"), cas, &baseline, Some(&why)).await
+    let baseline = html! { (read::created_input(&seen.created)) (baseline::carry(form)) (details) };
+    edit::json(
+        user,
+        place,
+        form.get("json"),
+        seen.cas,
+        &baseline,
+        Some(&why),
+    )
+    .await
 }
 
 /// Replaces a secret's data, unless someone else has changed it.
@@ -292,7 +375,7 @@ async fn replace(
     user: &User,
     place: &Place<'_>,
     form: &Pairs,
-    cas: &mut Option<u64>,
+    seen: &mut Seen,
 ) -> Result<(), Refusal> {
     let values = object(form.get("json"))?;
     if !place.store.has_versions {
@@ -311,8 +394,9 @@ async fn replace(
         };
         Baseline::of(user, form).check(user, &[edit])?;
     }
-    let said = put(user, place, values, *cas).await;
-    outcome(user, place, &said, cas).await
+    seen.check(user, place).await?;
+    let said = put(user, place, values, seen.cas).await;
+    outcome(user, place, &said, seen).await
 }
 
 /// Makes a one-time link.
@@ -337,6 +421,15 @@ async fn share(user: &User, place: &Place<'_>, headers: &HeaderMap, form: &Pairs
 /// Asks before something is done that needs a thought.
 pub(super) async fn confirm(user: &User, place: &Place<'_>, what: &str, query: &Pairs) -> Outcome {
     let version = query.get("version");
+    let created = match query.given(read::CREATED) {
+        Some(created) => created.to_owned(),
+        None => {
+            let known = read::Known::of(user, place).await;
+            known
+                .created(version.parse().unwrap_or_default())
+                .to_owned()
+        }
+    };
     let (title, text, button, class): (String, Markup, &str, &str) = match what {
         "share" => (
             "Share with a one-time link".to_owned(),
@@ -374,6 +467,7 @@ pub(super) async fn confirm(user: &User, place: &Place<'_>, what: &str, query: &
             h2 { (title) }
             form method="post" action=(place.address()) {
                 input type="hidden" name="version" value=(version);
+                (read::created_input(&created))
                 (text)
                 div.actions.after {
                     button class=(class) name="do" value=(action) { (button) }
