@@ -5,6 +5,8 @@ use std::{
     io::{Error, ErrorKind, Result},
 };
 
+use strongroom_kit::case::Case as _;
+
 use super::{
     config::Settings,
     connection::Connection,
@@ -53,6 +55,27 @@ impl<'a> Directory<'a> {
         Ok(by_principal.or(by_account_name))
     }
 
+    /// As [`Directory::discover`], but continues with the spelling `other` if only that finds an entry.
+    pub(super) async fn discover_or(&mut self, other: &'a str) -> Result<Option<Entry>> {
+        let first = self.name;
+        let found = self.discover().await?;
+        if other == first {
+            return Ok(found);
+        }
+        // Also if the first has found the user: as many round trips for everybody.
+        self.name = other;
+        let by_other = self.discover().await?;
+        if found.is_some() || by_other.is_none() {
+            self.name = first;
+        }
+        Ok(found.or(by_other))
+    }
+
+    /// The name that is sent to the directory.
+    pub(super) fn spelling(&self) -> &'a str {
+        self.name
+    }
+
     /// Whether the password is the user's. `found` is from [`Directory::discover`].
     pub(super) async fn bind_user(
         &mut self,
@@ -97,7 +120,7 @@ impl<'a> Directory<'a> {
             return self.find(&self.dn(), false, (userattr, self.name)).await;
         };
         let found = self.find(userdn, true, (PRINCIPAL, &principal)).await?;
-        if let Some(entry) = found.filter(|entry| self.has(entry, PRINCIPAL, &principal)) {
+        if let Some(entry) = found.filter(|entry| has(entry, PRINCIPAL, &principal)) {
             return Ok(Some(entry));
         }
         // A filter such as `(sAMAccountName={{.Username}})` needs the name without the domain.
@@ -111,7 +134,7 @@ impl<'a> Directory<'a> {
             return Ok(None);
         };
         // The principal that was bound may be somebody else's, so the password must fit this entry too.
-        let is_bound = self.has(&entry, PRINCIPAL, &principal)
+        let is_bound = has(&entry, PRINCIPAL, &principal)
             || (self.is_account_name(&entry) && self.connection.bind(&entry.dn, password).await?);
         Ok(is_bound.then_some(entry))
     }
@@ -121,12 +144,16 @@ impl<'a> Directory<'a> {
         let settings = self.settings;
         settings.enable_samaccountname_login
             && !settings.upndomain.is_empty()
-            && self.has(user, ACCOUNT_NAME, self.name)
+            && has(user, ACCOUNT_NAME, self.name)
     }
 
     /// What `user` is called, whichever of their names was typed: the one value of `userattr`, or the principal without `upndomain`.
     /// A user whose principal is in another domain goes by the `sAMAccountName` that they log in with.
     pub(super) fn name_of(&self, user: &Entry) -> String {
+        self.settings.folded(&self.unfolded_name_of(user))
+    }
+
+    fn unfolded_name_of(&self, user: &Entry) -> String {
         let Settings {
             upndomain,
             userattr,
@@ -148,8 +175,7 @@ impl<'a> Directory<'a> {
         } else {
             only
         };
-        self.settings
-            .folded(in_domain.map_or(other, |(name, _)| name))
+        in_domain.map_or(other, |(name, _)| name).to_owned()
     }
 
     /// Names of the groups that `user` is in.
@@ -168,7 +194,7 @@ impl<'a> Directory<'a> {
         if settings.use_token_groups {
             return groups::by_token(&mut self.connection, settings, user).await;
         }
-        let name = self.name_of(user);
+        let name = settings.normalized(&self.unfolded_name_of(user));
         groups::by_filter(&mut self.connection, settings, user, &name).await
     }
 
@@ -193,7 +219,7 @@ impl<'a> Directory<'a> {
         (!domain.is_empty()).then(|| format!("{}@{domain}", self.name))
     }
 
-    /// The only entry that `userfilter` finds with this `{{.UserAttr}}` and `{{.Username}}`, if it has the name just as it was given.
+    /// The only entry that `userfilter` finds with this `{{.UserAttr}}` and `{{.Username}}`, if it has that name, apart from case.
     async fn find(
         &mut self,
         base: &str,
@@ -244,16 +270,14 @@ impl<'a> Directory<'a> {
         Ok(only.filter(|entry| {
             named
                 .iter()
-                .any(|(attribute, value)| self.has(entry, attribute, value))
+                .any(|(attribute, value)| has(entry, attribute, value))
         }))
     }
+}
 
-    fn has(&self, entry: &Entry, attribute: &str, value: &str) -> bool {
-        let forms = self.settings.forms(value);
-        let values = entry.values(attribute);
-        values
-            .iter()
-            .flat_map(|one| self.settings.forms(one))
-            .any(|form| forms.contains(&form))
-    }
+/// Ignores case even with `case_sensitive_names`, which concerns only the names that Strongroom stores.
+fn has(entry: &Entry, attribute: &str, value: &str) -> bool {
+    let wanted = value.loose_case();
+    let values = entry.values(attribute);
+    values.iter().any(|one| one.loose_case() == wanted)
 }

@@ -61,13 +61,19 @@ pub(super) async fn login(
         password.len() <= MAX_PASSWORD && !password.contains('\0'),
         WRONG,
     )?;
-    let mut directory = Directory::open(&settings, &name).await.map_err(away)?;
-    let found = directory.discover().await.map_err(away)?;
+    // Directories differ in how they lower `İ` and a final `Σ`, so those are sent as typed. Version 0.2.0 searched for `name`.
+    let mut directory = Directory::open(&settings, &typed).await.map_err(away)?;
+    let found = directory.discover_or(&name).await.map_err(away)?;
     let own_name = found
         .as_ref()
         .map_or_else(|| name.clone(), |user| directory.name_of(user));
     require(is_name(&own_name), WRONG)?;
-    let counted = own_name.legacy_case();
+    let counted = if found.is_some() {
+        own_name.legacy_case()
+    } else {
+        // A directory can accept `admİn` for `admin`, which must not give a client more guesses.
+        typed.fold_case()
+    };
     let turn = lockout::turn(cx, &counted).await;
     let is_user = found.is_some() || cx.store.get::<Seen>(&counted).await?.is_some();
     let attempt = Attempt::begin(cx, &counted, is_user).await?;
@@ -95,8 +101,11 @@ pub(super) async fn login(
         && let Some(alias) = &mut granted.alias
     {
         // Only this form finds both an imported alias and one of version 0.2.0.
-        alias.name = typed;
+        alias.name.clone_from(&typed);
     }
+    // Renewals search for it.
+    let spelling = directory.spelling().to_owned();
+    granted.internal.insert("name".to_owned(), spelling);
     attempt.succeeded(cx);
     if !is_user {
         cx.store.put(&counted, &Seen {})?;
@@ -197,6 +206,6 @@ async fn grant(
         group_aliases: Vec::from_iter(groups),
         metadata: texts([("username", name)]),
         token,
-        internal: texts([("name", name), ("standing", &standing)]),
+        internal: texts([("standing", standing.as_str())]),
     })
 }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use strongroom_kit::{
     Failure, Grant,
     Operation::{Read, Write},
+    case::Case as _,
     testing::TestMount,
 };
 
@@ -512,4 +513,60 @@ async fn a_rotation_under_the_wrong_schema_keeps_the_password() {
     groups(&mount).await.unwrap();
     let (current, readable) = state.lock().unwrap().clone();
     assert!(current != b"first" && current != readable);
+}
+
+/// A directory with one user, which lowers one letter at a time, as OpenLDAP does. It records the binds with the password `right`.
+fn with_user(uid: &'static str, binds: Arc<Mutex<Vec<String>>>) -> impl FnMut(Request) -> Response {
+    let own = format!("uid={uid},ou=people");
+    move |request| match request {
+        Request::Bind { dn, password } if password == b"right" => {
+            let is_own = dn.fold_case() == own.fold_case();
+            binds.lock().unwrap().push(dn);
+            Response::Code(if is_own { 0 } else { 49 })
+        }
+        Request::Search { filter, .. } => {
+            let filter = String::from_utf8_lossy(&filter).fold_case();
+            let found = filter
+                .contains(&uid.fold_case())
+                .then(|| entry(&own, &[("uid", uid)]));
+            Response::Entries(found.into_iter().collect())
+        }
+        Request::Bind { .. } | Request::Modify { .. } => Response::Code(49),
+    }
+}
+
+#[tokio::test]
+async fn a_name_in_another_case_logs_in_with_one_bind() {
+    for (uid, typed, searches, is_case_sensitive, username) in [
+        ("İpek", "İpek", true, false, "i\u{307}pek"),
+        ("İpek", "İpek", false, false, "i\u{307}pek"),
+        ("ΝΙΚΟΣ", "ΝΙΚΟΣ", true, false, "νικος"),
+        ("ΝΙΚΟΣ", "ΝΙΚΟΣ", false, false, "νικος"),
+        ("νικος", "ΝΙΚΟΣ", true, false, "νικος"),
+        ("Alice", "ALICE", true, true, "ALICE"),
+        ("Alice", "ALICE", false, true, "ALICE"),
+    ] {
+        let binds = Arc::new(Mutex::new(Vec::new()));
+        let mock = Mock::start(None, with_user(uid, Arc::clone(&binds))).await;
+        let config = json!({"discoverdn": searches, "case_sensitive_names": is_case_sensitive, "groupdn": ""});
+        let mount = mount(&mock, config).await;
+        let grant = log_in(&mount, typed, "right").await.unwrap();
+        assert_eq!(grant.display_name, username);
+        // A renewal finds the same entry.
+        assert_eq!(grant.internal["name"].fold_case(), uid.fold_case());
+        assert_eq!(grant.alias.unwrap().name, uid);
+        assert_eq!(binds.lock().unwrap().len(), 1, "{uid}");
+    }
+}
+
+#[tokio::test]
+async fn a_dotted_capital_gives_no_more_guesses() {
+    let mock = Mock::start(None, with_user("admin", Arc::default())).await;
+    let mount = mount(&mock, json!({"groupdn": ""})).await;
+    log_in(&mount, "admin", "right").await.unwrap();
+    for _ in 0..5 {
+        assert!(log_in(&mount, "admin", "wrong").await.is_err());
+    }
+    let refused = log_in(&mount, "admİn", "right").await.err();
+    assert_eq!(refused, Some(Failure::Denied));
 }
