@@ -1,10 +1,10 @@
-# `just` lists what there is; `just verify` is what must pass before a push.
+# `just` lists what there is; `.ci/run` is what must pass before a push.
 
 [private]
 default:
     @just --list
 
-# The default tier of checks and tests; `just verify --full` runs all, `just verify STAGE` one. Changes no file
+# The default tier of checks and tests; `just verify --integration` runs the next, `--full` all, `just verify STAGE` one. Changes no file
 verify *args:
     deploy/test {{args}}
 

@@ -6,10 +6,7 @@ use strongroom_base::environment::Environment;
 use zeroize::Zeroizing;
 
 use super::{api::Api, output::Format};
-use crate::{Failure, connection::ServerOptions};
-
-/// Longest token, password or share taken from standard input, bytes.
-pub(crate) const MAX_SECRET: u64 = 64 << 10;
+use crate::{Failure, connection::ServerOptions, token::MAX_SECRET};
 
 /// What a command works with, and the flags that it shares with others.
 pub struct Context<'a> {

@@ -14,6 +14,9 @@ use zeroize::Zeroizing;
 
 use self::helper::Helper;
 
+/// Longest token, password or share taken from standard input or a token helper, bytes.
+pub(crate) const MAX_SECRET: u64 = 64 << 10;
+
 const FILE: &str = ".vault-token";
 
 /// The file, `None` without a home directory.

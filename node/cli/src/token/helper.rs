@@ -13,8 +13,8 @@ use strongroom_base::environment::Environment;
 use strongroom_kit::hcl;
 use zeroize::Zeroizing;
 
+use super::MAX_SECRET;
 use super::is_missing;
-use crate::context::MAX_SECRET;
 
 pub(super) struct Helper {
     program: PathBuf,

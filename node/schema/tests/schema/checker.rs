@@ -11,7 +11,7 @@ const FILES: &[(&str, &str)] = &[
     ("api/Cargo.toml", "[package]\nname = \"the-api\""),
     ("raft/Cargo.toml", "[package]\nname = \"the-raft\""),
     (
-        "api/core/src/lib.rs",
+        "api/src/lib.rs",
         r#"
         mod limits;
         mod roles;
@@ -48,7 +48,7 @@ const FILES: &[(&str, &str)] = &[
         "#,
     ),
     (
-        "api/core/src/limits.rs",
+        "api/src/limits.rs",
         r#"
         #[derive(Serialize, Deserialize)]
         pub struct Seconds(u64);
@@ -62,7 +62,7 @@ const FILES: &[(&str, &str)] = &[
         "#,
     ),
     (
-        "api/core/src/roles.rs",
+        "api/src/roles.rs",
         r#"
         use crate::{Limit, Usage};
 
