@@ -100,6 +100,12 @@ pub(super) async fn login(
     };
     drop(turn);
     let groups = directory.groups(&user).await.map_err(away)?;
+    // Another case of the name must not evade the policies of `users/NAME`.
+    let own_name = if settings.case_sensitive_names {
+        directory.name_of(&user)
+    } else {
+        own_name
+    };
     let mut granted = grant(cx, &settings, (&name, &own_name), &user, groups).await?;
     if settings.username_as_alias
         && let Some(alias) = &mut granted.alias

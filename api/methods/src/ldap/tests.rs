@@ -550,7 +550,12 @@ async fn a_name_in_another_case_logs_in_with_one_bind() {
         let mock = Mock::start(None, with_user(uid, Arc::clone(&binds))).await;
         let config = json!({"discoverdn": searches, "case_sensitive_names": is_case_sensitive, "groupdn": ""});
         let mount = mount(&mock, config).await;
+        let mapping = json!({"policies": "mapped"});
+        let own = if is_case_sensitive { uid } else { typed };
+        let path = format!("users/{own}");
+        mount.run(Write, &path, mapping).await.unwrap();
         let grant = log_in(&mount, typed, "right").await.unwrap();
+        assert_eq!(grant.token.policies, ["mapped"], "{uid}");
         assert_eq!(grant.display_name, username);
         // A renewal finds the same entry.
         assert_eq!(grant.internal["name"].fold_case(), uid.fold_case());
