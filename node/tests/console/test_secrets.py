@@ -240,9 +240,14 @@ def test_by_the_keyboard_alone(admin, secret):
 
 def test_a_form_that_the_balancer_sends_twice_counts_once(admin, server, secret):
     same = {"X-Strongroom-Request-Id": str(uuid4())}
+    created = server.read(f"secret/metadata/{secret}")["versions"]["2"]["created_time"]
+    save = {"do": "json", "json": '{"a": 1}', "cas": "2", "created": created}
     for node in server.nodes[:2]:
-        assert node.form(f"/ui/secrets/secret/{secret}", {"do": "json", "json": '{"a": 1}'}, same, cookies=admin.cookies).status_code == 303
+        assert node.form(f"/ui/secrets/secret/{secret}", save, same, cookies=admin.cookies).status_code == 303
     assert server.read(f"secret/metadata/{secret}")["current_version"] == 3
+    remove = {"do": "remove", "version": "2", "created": created}
+    for node in server.nodes[:2]:
+        assert node.form(f"/ui/secrets/secret/{secret}", remove, cookies=admin.cookies).status_code == 303
 
 
 def test_a_version_that_nobody_has_seen_is_not_deleted(admin, server):

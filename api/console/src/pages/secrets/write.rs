@@ -39,7 +39,7 @@ pub(super) async fn change(
         action,
         "share" | "delete" | "undelete" | "destroy" | "remove"
     ) {
-        require_same_version(user, place, version, created).await?;
+        require_same_version(user, place, action, version, created).await?;
     }
     let (said, done) = match action {
         "create" => return create(user, place, form).await,
@@ -83,6 +83,7 @@ pub(super) async fn change(
 async fn require_same_version(
     user: &User,
     place: &Place<'_>,
+    action: &str,
     version: u64,
     created: &str,
 ) -> Result<(), Stop> {
@@ -93,7 +94,9 @@ async fn require_same_version(
     if !matches!(said.status, 200 | 404) {
         return Err(user.refused(&said));
     }
-    if read::created_time(&said, version) == created {
+    // A load balancer may send the form twice.
+    let is_done = action == "remove" && said.status == 404;
+    if is_done || read::created_time(&said, version) == created {
         return Ok(());
     }
     let why = "The version on the page no longer exists: the secret may have been deleted and created again. Nothing was changed.";
@@ -299,7 +302,12 @@ impl Seen {
             return Ok(());
         }
         match read::current(user, place).await {
-            Ok(Some((now, created))) if created != self.created => Err(self.advance(now, created)),
+            // A higher version is left to check-and-set, which recognizes a form that a load balancer sends twice.
+            Ok(Some((now, created)))
+                if created != self.created && self.cas.is_none_or(|cas| now <= cas) =>
+            {
+                Err(self.advance(now, created))
+            }
             Ok(_) => Ok(()),
             Err(said) => Err(said.why()),
         }
