@@ -125,7 +125,7 @@ fn the_tables_of_the_page_are_the_declarations() {
     assert!(
         written == page,
         "docs/reference/configuration.md differs from the declarations, starting at: {differs:?}\n\
-         regenerate it: {WRITE}=1 cargo test --bin strongroom config::reference"
+         regenerate it: {WRITE}=1 deploy/cargo test -p strongroom-config reference"
     );
 }
 

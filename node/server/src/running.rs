@@ -82,6 +82,7 @@ impl Running {
             flush: Flush::default(),
             health: ArcSwapOption::empty(),
         });
+        let seal = CancellationToken::new();
         let restores = Arc::new(Restores {
             cluster: Arc::clone(&cluster),
             key_store: Arc::clone(&key_store),
@@ -90,7 +91,7 @@ impl Running {
             prover: Prover {
                 host: Arc::clone(host),
                 restorer: Arc::clone(restorer),
-                is_unsealed: true,
+                sealed: Some(seal.clone()),
             },
         });
         let reporter = Arc::new(KeyReporter {
@@ -139,7 +140,7 @@ impl Running {
             counts: Arc::default(),
             readiness: Arc::new(readiness),
             gate: JoinGate::default(),
-            seal: CancellationToken::new(),
+            seal,
         }
     }
 

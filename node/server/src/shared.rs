@@ -159,7 +159,7 @@ impl Shared {
         Prover {
             host: Arc::new(self.host()),
             restorer: Arc::clone(&self.restorer),
-            is_unsealed: self.running().is_some(),
+            sealed: self.running().map(|running| running.seal.clone()),
         }
     }
 

@@ -17,6 +17,7 @@ use strongroom_seal::{
     hsm::{Hsm, HsmConfig, HsmError, KeyFailure},
     needs::Wrapping,
 };
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     cluster::{candidate::is_transient, staging::Restorer},
@@ -42,8 +43,8 @@ const NEEDS_OPERATORS: &str = "it requires unseal keys or break-glass shares tha
 pub(crate) struct Prover {
     pub(crate) host: Arc<Host>,
     pub(crate) restorer: Arc<Restorer>,
-    /// Only an unsealed node takes a snapshot's unseal keys beside its own.
-    pub(crate) is_unsealed: bool,
+    /// Cancelled when the node is sealed; `None` if it is sealed already. Only an unsealed node takes a snapshot's unseal keys beside its own.
+    pub(crate) sealed: Option<CancellationToken>,
 }
 
 /// What the leader sends.
@@ -140,7 +141,10 @@ async fn open(
     };
     let is_locked = |failure: &KeyFailure| failure.error == HsmError::Locked;
     let takes_unseal_keys = prover.host.config.seal.is_opened_by_hand()
-        && prover.is_unsealed
+        && prover
+            .sealed
+            .as_ref()
+            .is_some_and(|sealed| !sealed.is_cancelled())
         && prover.host.hsm.awaits_break_glass(config).is_none();
     if takes_unseal_keys && failures.iter().any(is_locked) {
         prover.restorer.unseal_keys.request(config);
