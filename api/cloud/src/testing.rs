@@ -2,7 +2,9 @@
 
 use std::sync::LazyLock;
 
-use aws_lc_rs::signature::{RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey};
+use aws_lc_rs::signature::{
+    RSA_PKCS1_2048_8192_SHA256, RSA_PSS_2048_8192_SHA256, UnparsedPublicKey,
+};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
 use strongroom_kit::testing::{Asked, Said, StandIn};
@@ -30,14 +32,18 @@ pub(crate) fn parameter(request: &Asked, name: &str) -> String {
         .unwrap_or_default()
 }
 
-/// The claims of a JWT, which `key` must have signed with RS256.
+/// The claims of a JWT, which `key` must have signed with RS256 or PS256.
 pub(crate) fn verified_claims(jwt: &str, key: &rcgen::KeyPair) -> Value {
     let decode = |part: &str| BASE64_URL_SAFE_NO_PAD.decode(part).unwrap();
     let json = |part: &str| serde_json::from_slice::<Value>(&decode(part)).unwrap();
     let (signed, signature) = jwt.rsplit_once('.').unwrap();
     let (header, claims) = signed.split_once('.').unwrap();
-    assert_eq!(json(header)["alg"], "RS256");
-    UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, key.public_key_raw())
+    let algorithm = match json(header)["alg"].as_str() {
+        Some("RS256") => &RSA_PKCS1_2048_8192_SHA256,
+        Some("PS256") => &RSA_PSS_2048_8192_SHA256,
+        other => panic!("{other:?}"),
+    };
+    UnparsedPublicKey::new(algorithm, key.public_key_raw())
         .verify(signed.as_bytes(), &decode(signature))
         .unwrap();
     json(claims)

@@ -51,3 +51,51 @@ pub(crate) fn catalog() -> &'static dyn Catalog {
     let registered = inventory::iter::<Registration>().next();
     registered.expect("the program must link strongroom-api").0
 }
+
+/// The catalog of this crate's unit tests: only KV can be mounted, and it has no endpoints.
+#[cfg(test)]
+mod tests {
+    use std::sync::LazyLock;
+
+    use super::*;
+
+    static KV: LazyLock<Endpoints> = LazyLock::new(|| Endpoints::new("kv", "", []));
+
+    struct OnlyKv;
+
+    inventory::submit!(Registration(&OnlyKv));
+
+    impl Catalog for OnlyKv {
+        fn engine(&self, kind: &str, _: Option<&MountOptions>) -> Option<&'static Endpoints> {
+            matches!(kind, "kv" | "generic").then_some(&KV)
+        }
+
+        fn engines(&self) -> Vec<(&'static str, &'static Endpoints)> {
+            vec![("kv-v1", &KV), ("kv-v2", &KV)]
+        }
+
+        fn auth_method(&self, _: &str) -> Option<&'static Endpoints> {
+            None
+        }
+
+        fn auth_methods(&self) -> Vec<&'static str> {
+            Vec::new()
+        }
+
+        fn database_plugins(&self) -> Vec<&'static str> {
+            Vec::new()
+        }
+
+        fn kv_internal_folder(&self) -> &'static str {
+            panic!("only api/tests count secrets")
+        }
+
+        fn kv_metadata_folder(&self) -> &'static str {
+            panic!("only api/tests count secrets")
+        }
+
+        fn kv_upgrade(&self, _: u64) -> Write {
+            panic!("only api/tests upgrade a mount")
+        }
+    }
+}
