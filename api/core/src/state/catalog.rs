@@ -52,26 +52,38 @@ pub(crate) fn catalog() -> &'static dyn Catalog {
     registered.expect("the program must link strongroom-api").0
 }
 
-/// The catalog of this crate's unit tests: only KV can be mounted, and it has no endpoints.
+/// The catalog of this crate's unit tests: KV, and PKI with periodic work. Neither has endpoints.
 #[cfg(test)]
 mod tests {
-    use std::sync::LazyLock;
+    use std::{sync::LazyLock, time::Duration};
+
+    use strongroom_kit::{Cx, Failure};
 
     use super::*;
 
     static KV: LazyLock<Endpoints> = LazyLock::new(|| Endpoints::new("kv", "", []));
+    static PKI: LazyLock<Endpoints> =
+        LazyLock::new(|| Endpoints::new("pki", "", []).regularly(Duration::from_secs(60), idle));
 
-    struct OnlyKv;
+    async fn idle(_: Cx<'_>, (): ()) -> Result<(), Failure> {
+        Ok(())
+    }
 
-    inventory::submit!(Registration(&OnlyKv));
+    struct Minimal;
 
-    impl Catalog for OnlyKv {
+    inventory::submit!(Registration(&Minimal));
+
+    impl Catalog for Minimal {
         fn engine(&self, kind: &str, _: Option<&MountOptions>) -> Option<&'static Endpoints> {
-            matches!(kind, "kv" | "generic").then_some(&KV)
+            match kind {
+                "kv" | "generic" => Some(&KV),
+                "pki" => Some(&PKI),
+                _ => None,
+            }
         }
 
         fn engines(&self) -> Vec<(&'static str, &'static Endpoints)> {
-            vec![("kv-v1", &KV), ("kv-v2", &KV)]
+            vec![("kv-v1", &KV), ("kv-v2", &KV), ("pki", &PKI)]
         }
 
         fn auth_method(&self, _: &str) -> Option<&'static Endpoints> {

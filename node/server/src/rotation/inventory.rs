@@ -8,7 +8,7 @@
 //! - An old version of the seal key gains no values, since every write is conditional on the keyring. So a count of zero stays true
 //!   through leader changes and writes in flight, until a restore.
 
-use std::time::Instant;
+use std::{path::Path, time::Instant};
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_core::{
@@ -30,6 +30,7 @@ use super::{
     key_report::{Details, KeyQuery, KeyReport, KeyReporter, Member, survey},
 };
 use crate::{
+    backup::retained::REPLACED,
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY},
         rows::Rows,
@@ -333,26 +334,8 @@ impl Inventory {
             let files = details.snapshots.iter();
             let needing =
                 files.filter(|file| file.keys.iter().any(|key| key.is_same_key(&entry.name)));
-            let mut paths: Vec<_> = needing.map(|file| file.path.as_str()).collect();
-            let count = paths.len();
-            let is_replaced = |path: &&str| {
-                let folder = std::path::Path::new(path).parent();
-                folder.is_some_and(|folder| folder.ends_with(crate::backup::retained::REPLACED))
-            };
-            let advice = if paths.iter().any(is_replaced) {
-                "; a snapshot in replaced/ may be the only copy of writes that DR replication never sent, so recover those first"
-            } else {
-                ""
-            };
-            if count > NAMED_SNAPSHOTS {
-                paths.truncate(NAMED_SNAPSHOTS);
-                paths.push("…");
-            }
-            if count > 0 {
-                let why = format!(
-                    "{count} snapshot(s) on {node} need it: {}; only the leader prunes scheduled ones, so delete them if you no longer need them{advice}",
-                    paths.join(", ")
-                );
+            let paths = needing.map(|file| file.path.as_str());
+            if let Some(why) = snapshot_reason(node, paths.collect()) {
                 entry.keep(ReasonCode::Snapshot, why);
             }
         }
@@ -499,5 +482,49 @@ impl Entry {
             may_destroy: reasons.is_empty(),
             reasons,
         }
+    }
+}
+
+/// Why the snapshots at `paths` keep a key; `None` if there are none.
+fn snapshot_reason(node: &str, mut paths: Vec<&str>) -> Option<String> {
+    let count = paths.len();
+    let is_replaced = |path: &&str| {
+        Path::new(path)
+            .parent()
+            .is_some_and(|folder| folder.ends_with(REPLACED))
+    };
+    let (kind, advice) = if paths.iter().any(is_replaced) {
+        (
+            "",
+            "one in replaced/ may be the only copy of writes that DR replication never sent, so recover those before you delete it",
+        )
+    } else {
+        (
+            "scheduled ",
+            "only the leader prunes, so delete them if you no longer need them",
+        )
+    };
+    if count > NAMED_SNAPSHOTS {
+        paths.truncate(NAMED_SNAPSHOTS);
+        paths.push("…");
+    }
+    let paths = paths.join(", ");
+    (count > 0).then(|| format!("{count} {kind}snapshot(s) on {node} need it: {paths}; {advice}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_of_replaced_data_is_not_called_disposable() {
+        assert_eq!(snapshot_reason("a", Vec::new()), None);
+        let scheduled = snapshot_reason("a", vec!["/backup/1.snap"]).unwrap();
+        assert!(scheduled.starts_with("1 scheduled snapshot"), "{scheduled}");
+        let both = snapshot_reason("a", vec!["/backup/1.snap", "/data/replaced/2.snap"]).unwrap();
+        assert!(
+            both.contains("only copy") && !both.contains("scheduled"),
+            "{both}"
+        );
     }
 }
