@@ -55,8 +55,9 @@ STAGES = (
     Stage("rustdoc", LINTS, "rustdoc without warnings", tier="full", alone=True),
     Stage("public-paths", LINTS, "the public paths of the previous release still resolve; needs the git history", tier="full", alone=True),
     Stage("quick-tests", RUST, "Rust tests that start no cluster, and one cluster test for each area", BUILD, alone=True, required=True),
-    Stage("cluster-tests", RUST, "the other Rust tests, all with real clusters", BUILD, tier="integration", alone=True, required=True),
     Stage("root-tests", RUST, "Rust tests that cut networks and mount disks; needs root", BUILD, tier="integration", alone=True),
+    # Not alone: its tests wait for their servers for about a third of the time.
+    Stage("cluster-tests", RUST, "the other Rust tests, all with real clusters", BUILD, tier="integration", required=True),
     Stage("console", CLIENTS, "the console in Chromium, against three nodes behind HAProxy", BUILD, tier="integration"),
     Stage("docs", CLIENTS, 'the commands in docs/; needs root; PAGES="ssh pki" selects pages', BUILD, tier="integration"),
     Stage("hvac", CLIENTS, "the integration tests of the Python client", BUILD, tier="integration"),
