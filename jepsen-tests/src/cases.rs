@@ -10,7 +10,7 @@ use std::{
 /// A name, and a function that panics if the case fails.
 pub type Case<T> = (&'static str, fn(&mut T));
 
-/// Runs the functions in order on `$shared`, as [`run`](crate::cases::run) does, under their own names.
+/// Runs the functions in order on `$shared`, as [`run`] does, under their own names.
 #[macro_export]
 macro_rules! run_cases {
     ($shared:expr, [$($case:path),+ $(,)?]) => {

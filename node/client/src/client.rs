@@ -88,7 +88,7 @@ impl Client {
         self.transport.proxies = proxies;
     }
 
-    /// Sends requests for [`SOCKET_ADDRESS`] to the Unix socket at `path`.
+    /// Sends requests for [`SOCKET_ADDRESS`](crate::SOCKET_ADDRESS) to the Unix socket at `path`.
     pub fn set_socket(&mut self, path: PathBuf) {
         self.transport.socket = Some(path);
     }
