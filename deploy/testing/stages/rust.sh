@@ -47,7 +47,7 @@ ROOT_TESTS=(
 # except those of `oracle`.
 NOT_TESTS=(
   crash::victim
-  another_process
+  keys::another_process
   snapshots::how_fast_writes_are_while_snapshots_are_built_sent_and_installed
 )
 

@@ -1,10 +1,7 @@
 //! Modules that do not do what they offer, or want to be asked in their own way: SoftHSM, made to behave so by `chaos.c`.
 //! `deploy/modules` runs the server on real ones.
-#![allow(clippy::unwrap_used)]
 
-mod common;
-
-use common::{TOKEN, Token, block_on, establish, isolated, seal_config, until};
+use crate::common::{TOKEN, Token, block_on, establish, isolated, seal_config, until};
 use strongroom_seal::{
     config::SealKey,
     hsm::{Health, Hsm, HsmConfig, HsmError, Mechanism, TokenFilter},

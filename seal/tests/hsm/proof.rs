@@ -1,9 +1,6 @@
 //! The key behind a handle changes, or the module stops decrypting, while the connection stays up.
-#![allow(clippy::unwrap_used)]
 
-mod common;
-
-use common::{Token, block_on, establish, eventually, isolated, until};
+use crate::common::{Token, block_on, establish, eventually, isolated, until};
 use futures_util::future::join_all;
 use strongroom_seal::{
     config::SealConfig,

@@ -1,11 +1,8 @@
 //! After a token's PIN was changed, a node tries the old one once, however many of its processes have it.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::{process::Command, time::Duration};
 
-use common::{MODULE, PIN, TOKEN, Token, block_on, eventually, isolated, until};
+use crate::common::{MODULE, PIN, TOKEN, Token, block_on, eventually, isolated, until};
 use futures_util::future::join_all;
 use strongroom_seal::hsm::{
     Health, Hsm, HsmConfig, HsmError, guard,
@@ -29,7 +26,7 @@ fn helper_process() {
 fn helper() -> Helper {
     Helper {
         program: std::env::current_exe().unwrap(),
-        arguments: ["--exact", "helper_process", AS_HELPER]
+        arguments: ["--exact", "pin_change::helper_process", AS_HELPER]
             .map(String::from)
             .into(),
         max_memory: 256 << 20,

@@ -1,14 +1,6 @@
 //! Direct seal wrap on a real SoftHSM.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
 
-mod common;
-
-use common::{block_on, establish, isolated};
+use crate::common::{block_on, establish, isolated};
 use strongroom_seal::{
     hsm::{Hsm, HsmConfig, HsmError, Mechanism},
     inspect::{ValueLayer, describe},

@@ -1,12 +1,4 @@
 //! What happens when the HSM, its PIN, its directory or its module fail: on SoftHSM, behind a fault-injecting module.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-mod common;
 
 use std::{
     fs,
@@ -17,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use common::{PIN, TOKEN, Token, block_on, establish, eventually, isolated, until};
+use crate::common::{PIN, TOKEN, Token, block_on, establish, eventually, isolated, until};
 use strongroom_seal::{
     config::SealConfig,
     hsm::{Health, Hsm, HsmConfig, HsmError, Mechanism, guard},
@@ -159,7 +151,7 @@ fn a_death_during_a_login_allows_one_more() {
             token.order("hang C_Login");
             let mut victim = std::process::Command::new(std::env::current_exe().unwrap())
                 .env(VICTIM, "1")
-                .args(["a_death_during_a_login_allows_one_more", "--exact"])
+                .args(["faults::a_death_during_a_login_allows_one_more", "--exact"])
                 .stdin(Stdio::piped())
                 .stdout(Stdio::null())
                 .spawn()
@@ -254,7 +246,7 @@ fn a_bad_clock_does_not_hide_the_last_try() {
 fn somebody_elses_wrong_pin_holds_us_back() {
     isolated("somebody_elses_wrong_pin_holds_us_back", |token| {
         let failed = std::process::Command::new("pkcs11-tool")
-            .args(["--module", common::MODULE, "--token-label", TOKEN])
+            .args(["--module", crate::common::MODULE, "--token-label", TOKEN])
             .args(["--login", "--pin", "99999999", "--list-objects"])
             .output()
             .unwrap();

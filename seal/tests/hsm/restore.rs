@@ -1,11 +1,8 @@
 //! A forced restore opens another cluster's key under the same version number while calls are in flight.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::{pin::pin, time::Duration};
 
-use common::{Token, block_on, eventually, isolated, seal_config};
+use crate::common::{Token, block_on, eventually, isolated, seal_config};
 use futures_util::FutureExt as _;
 use strongroom_seal::{
     config::SealConfig,
@@ -30,7 +27,7 @@ async fn two_clusters(token: &Token) -> (Hsm, SealConfig, SealConfig) {
     let foreign = seal_config(other.establish_key(&intent).await.unwrap());
     other.shutdown().await;
     let hsm = start("own");
-    let own = common::establish(&hsm).await.unwrap();
+    let own = crate::common::establish(&hsm).await.unwrap();
     (hsm, own, foreign)
 }
 

@@ -1,14 +1,6 @@
 //! Making, adopting and recognising the cluster's key, on a real SoftHSM.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
 
-mod common;
-
-use common::{Token, block_on, copy_dir, establish, isolated, seal_config};
+use crate::common::{Token, block_on, copy_dir, establish, isolated, seal_config};
 use strongroom_seal::{
     config::{KeyOrigin, KeyState, SealConfig, SealKey},
     hsm::{Health, Hsm, HsmConfig, HsmError, Mechanism, OaepHash},
@@ -291,7 +283,7 @@ fn a_key_made_by_another_process_is_found() {
             let file = token.dir.join("config.json");
             let output = std::process::Command::new(std::env::current_exe().unwrap())
                 .env("STRONGROOM_SEAL_TEST_OUTPUT", &file)
-                .args(["another_process", "--exact", "--ignored"])
+                .args(["keys::another_process", "--exact", "--ignored"])
                 .output()
                 .unwrap();
             assert!(output.status.success(), "{output:?}");
@@ -310,7 +302,7 @@ fn processes_that_start_together_all_get_in() {
         let start = || {
             std::process::Command::new(std::env::current_exe().unwrap())
                 .env("STRONGROOM_SEAL_TEST_OUTPUT", &file)
-                .args(["another_process", "--exact", "--ignored"])
+                .args(["keys::another_process", "--exact", "--ignored"])
                 .spawn()
                 .unwrap()
         };

@@ -1,11 +1,8 @@
 //! A module in a helper process: it crashes, hangs and leaks, and this process goes on.
-#![allow(clippy::unwrap_used)]
-
-mod common;
 
 use std::{fs, time::Duration};
 
-use common::{Token, block_on, establish, isolated, until};
+use crate::common::{Token, block_on, establish, isolated, until};
 use strongroom_seal::entropy;
 use strongroom_seal::hsm::{
     Health, Hsm, HsmConfig, HsmError, Mechanism,
@@ -27,7 +24,7 @@ fn config(token: &Token) -> HsmConfig {
     HsmConfig {
         helper: Some(Helper {
             program: std::env::current_exe().unwrap(),
-            arguments: ["--exact", "helper_process", AS_HELPER]
+            arguments: ["--exact", "isolation::helper_process", AS_HELPER]
                 .map(String::from)
                 .into(),
             max_memory: 128 << 20,

@@ -2,17 +2,12 @@
 //!
 //! PKCS#11 state and `SOFTHSM2_CONF` belong to the process, and setting a variable in a running one is unsafe; so each
 //! test starts this test binary again for itself alone, with the variable set, and checks how that ended.
-#![allow(
-    dead_code,
-    unreachable_pub,
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic
-)]
+#![allow(unreachable_pub)]
 
 use std::{
     fmt::Display,
     fs,
+    panic::Location,
     path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
@@ -31,6 +26,7 @@ const DIR: &str = "STRONGROOM_SEAL_TEST_DIR";
 const PASSED: &str = "the isolated test passed";
 
 /// Runs `body` in a process of its own with a fresh token.
+#[track_caller]
 pub fn isolated(test: &str, body: fn(Token)) {
     if let Some(dir) = std::env::var_os(DIR) {
         body(Token { dir: dir.into() });
@@ -38,6 +34,8 @@ pub fn isolated(test: &str, body: fn(Token)) {
         println!("{PASSED}");
         leave();
     }
+    let module = Path::new(Location::caller().file()).file_stem().unwrap();
+    let test = format!("{}::{test}", module.display());
     let dir = tempfile::tempdir().unwrap();
     let token = Token {
         dir: dir.path().to_owned(),
@@ -50,7 +48,8 @@ pub fn isolated(test: &str, body: fn(Token)) {
         .env("CHAOS_CTL", token.dir.join("chaos.ctl"))
         .env("CHAOS_LOG", token.dir.join("chaos.log"))
         .env(DIR, dir.path())
-        .args([test, "--exact", "--nocapture", "--test-threads=1"])
+        .arg(test)
+        .args(["--exact", "--nocapture", "--test-threads=1"])
         .output()
         .unwrap();
     assert!(

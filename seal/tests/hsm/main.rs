@@ -1,0 +1,17 @@
+//! Tests against SoftHSM. They share one binary, because this crate is optimized in test builds too.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing
+)]
+
+mod common;
+mod direct;
+mod faults;
+mod isolation;
+mod keys;
+mod pin_change;
+mod proof;
+mod quirks;
+mod restore;
