@@ -2,7 +2,7 @@
 
 use std::panic::AssertUnwindSafe;
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -27,6 +27,11 @@ impl CriticalTasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
+        // Boxed, so that tokio's task code is compiled once for all of them.
+        self.spawn_boxed(name, task.boxed());
+    }
+
+    fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let (died, stop) = (self.died.clone(), self.stop.clone());
         tokio::spawn(async move {
             let guarded = AssertUnwindSafe(task).catch_unwind();
