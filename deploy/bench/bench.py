@@ -366,54 +366,6 @@ def profile(args, cluster):
         data.unlink()
 
 
-def train(args, cluster, work):
-    """Runs what a server spends its time in, for a build that counts it. What is left out here is compiled to be small, not quick."""
-    url, call = cluster.find_leader().url, cluster.api.call
-    call("POST", f"{url}/v1/sys/mounts/versions", {"type": "kv", "options": {"version": "2"}})
-    load(args, cluster, cluster.find_leader(), "versions/data", "fill", 64)
-    tokens = (None, ordinary_token(cluster, url))
-    posts = [(role, path, json.dumps(body)) for _, role, path, body in engine_requests((cluster,), work)]
-    call("POST", f"{url}/v1/sys/auth/userpass", {"type": "userpass"})
-    call("POST", f"{url}/v1/auth/userpass/users/bench", {"password": "correct horse"})
-    call("POST", f"{url}/v1/transit/keys/rsa", {"type": "rsa-2048"}, timeout=60)
-    ciphertext = call("POST", f"{url}/v1/transit/encrypt/aes", {"plaintext": "AAAA"})["data"]["ciphertext"]
-    posts += [
-        ("follower", "auth/approle/login", login_body(cluster, url)),
-        ("leader", "auth/userpass/login/bench", '{"password": "correct horse"}'),
-        ("leader", "auth/token/create", '{"policies": ["default"], "ttl": "1s"}'),
-        ("leader", "transit/decrypt/aes", json.dumps({"ciphertext": ciphertext})),
-        ("leader", "transit/sign/rsa", '{"input": "AAAA"}'),
-    ]
-    results = []
-    for role, path, body in posts:
-        token = "" if "/login" in path else cluster.api.token
-        # Hashing a password takes long, and few are hashed at a time.
-        connections = 2 if "userpass" in path else 64
-        results.append(wrk(args, cluster.roles()[role], connections, "2", [token, path, "post", body]))
-
-    def key_value(role, mount, token=None):
-        results.extend(load(args, cluster, cluster.roles()[role], mount, operation, 64, token=token) for operation in ("put", "get"))
-
-    for role, token in zip(("leader", "follower"), tokens):
-        key_value(role, "plain", token)
-        key_value(role, "wrapped")
-        key_value(role, "versions/data")
-    audit(cluster, work)
-    key_value("leader", "plain")
-    call("DELETE", f"{url}/v1/sys/audit/file")
-    for _ in range(50):
-        call("LIST", f"{url}/v1/plain")
-    args.size = 16384
-    key_value("leader", "plain")
-    if not all(result["requests"] > result["failed"] for result in results):
-        sys.exit(f"a part of the load was refused: {results}")
-    for node in cluster.nodes:
-        process = node.process
-        node.stop()
-        if process.returncode != 0:
-            sys.exit(f"{node.url} ended with status {process.returncode}: its counts may be missing")
-
-
 def step_down(cluster, leader):
     cluster.api.call("PUT", f"{leader.url}/v1/sys/step-down", timeout=30)
 
@@ -480,7 +432,6 @@ def main():
     parser.add_argument("--rate", type=positive, default=1000, metavar="N", help="with --backup or --dr: writes per second")
     parser.add_argument("--no-restore", action="store_true", help="with --backup: skip the restore")
     parser.add_argument("--kv1", action="store_true", help="measure KV 1 with the root token, restarts and memory, beside OpenBao")
-    parser.add_argument("--train", action="store_true", help="measure nothing: load for deploy/build, without OpenBao")
     parser.add_argument("--seconds", type=positive, help="of one measurement; default: 4, 8 with --isolation, 10 with --dr, 20 with --backup")
     parser.add_argument("--rounds", type=positive, default=3)
     parser.add_argument("--json", type=Path)
@@ -497,7 +448,7 @@ def main():
     parser.add_argument("--profile", type=Path, metavar="DIR", help="implies --kv1: also write flame graphs of the leader under load there")
     args = parser.parse_args()
     args.seconds = args.seconds or (20 if args.backup else 10 if args.dr else 8 if args.isolation else 4)
-    without_peer = args.train or args.scale or args.many_keys or args.scrub
+    without_peer = args.scale or args.many_keys or args.scrub
     other_mode = without_peer or args.layers or args.kv1 or args.quick or args.failovers or args.profile
     if other_mode and (args.isolation or args.compare):
         parser.error("--isolation and --compare cannot be combined with another mode")
@@ -537,16 +488,13 @@ def run(args):
             for port in SCALE_PORTS if args.scale else SCALE_PORTS[:1]:
                 (work / str(port)).mkdir()
                 clusters.append(strongroom_cluster(args, work / str(port), port)[0])
-        elif not (args.train or args.scrub):
+        elif not args.scrub:
             bao = bao_cluster(args, work, tls)
             clusters.append(bao)
         for cluster in clusters:
             cluster.wait_ready()
             enable_mounts(cluster)
             fill(args, cluster)
-        if args.train:
-            train(args, strongroom, work)
-            return
         if args.scale:
             measure_scale(args, *clusters)
             return

@@ -4,7 +4,7 @@
 /// module of an HSM apart under threads that are still in them (a call that never returns, a compaction), and wait for others.
 /// Standard output must have been flushed.
 pub fn exit(code: u8) -> ! {
-    // A build that counts what it runs (`deploy/build`) writes its counts at an ordinary exit only.
+    // A build with coverage instrumentation writes its counters only at an ordinary exit.
     if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
         std::process::exit(code.into());
     }
